@@ -20,7 +20,7 @@ use crate::passthrough::DomainDevices;
 pub use crate::port::Port;
 use crate::render::{SEED_ALIAS, domain_xml, io_thread_count};
 use crate::spec::{CdDrive, Disk, FileRef, Nic, Platform, VmSpec, cd_name};
-use crate::xml::{find, number, parse, select, text, value};
+use crate::xml::{exists, find, parse, parse_at, select, text, value};
 
 /// The definition of a domain, or its state while it runs.
 #[derive(Debug, Clone)]
@@ -83,18 +83,18 @@ impl Domain {
         let disk_nodes = select(root, "devices/disk");
         let boot_nodes = select(root, "os/boot");
         let platform = Platform::parse(root);
-        let current_kib: Option<u64> = number(root, "currentMemory");
+        let current_kib: Option<u64> = parse_at(root, "currentMemory");
+        let current_memory = current_kib.map(|kib| ByteSize(kib.saturating_mul(1024)));
         let name = text(root, "name").unwrap_or_default();
         let vm_name = own_element(root, NAME_NAMESPACE).and_then(|node| text(node, ""));
         Ok(Self {
             vm_name: vm_name.unwrap_or_else(|| name.clone()),
             name,
-            io_thread_count: number(root, "iothreads").unwrap_or(0),
+            io_thread_count: parse_at(root, "iothreads").unwrap_or(0),
             title: text(root, "title"),
             description: text(root, "description"),
             metadata: parse_metadata(root),
-            current_memory: current_kib
-                .map_or(platform.memory, |kib| ByteSize(kib.saturating_mul(1024))),
+            current_memory: current_memory.unwrap_or(platform.memory),
             platform,
             disks: parse_drives(&disk_nodes, "disk"),
             has_seed: disk_nodes.iter().copied().any(is_seed),
@@ -104,7 +104,7 @@ impl Domain {
             sources: source_paths(&disk_nodes),
             obstacles: find_obstacles(root),
             derived_settings: parse_derived_settings(root),
-            is_incoming: !select(root, "metadata/incoming").is_empty(),
+            is_incoming: exists(root, "metadata/incoming"),
             boot_kinds: boot_nodes.iter().filter_map(|node| text(*node, "@dev")).collect(),
         })
     }
@@ -153,21 +153,15 @@ impl Domain {
     fn boot_devices(&self, spec: &VmSpec) -> Vec<BootDevice> {
         let mut devices = Vec::new();
         for disk in &self.disks {
-            devices.push(BootDevice {
-                name: disk_name(spec, disk),
-                kind: "hd",
-                order: disk.boot_order,
-            });
+            let name = disk_name(spec, disk);
+            devices.push(BootDevice { name, kind: "hd", order: disk.boot_order });
         }
         for (index, cd) in &self.cds {
             devices.push(BootDevice { name: cd_name(*index), kind: "cdrom", order: cd.boot_order });
         }
         for port in &self.ports {
-            devices.push(BootDevice {
-                name: port.nic.name(),
-                kind: "network",
-                order: port.boot_order,
-            });
+            let name = port.nic.name();
+            devices.push(BootDevice { name, kind: "network", order: port.boot_order });
         }
         for (name, order) in self.devices.boot_orders() {
             devices.push(BootDevice { name, kind: "hostdev", order });
@@ -212,7 +206,7 @@ impl Domain {
         let rendered = Self::parse(&domain_xml(spec, ""))?;
         let pairs = self.derived_settings.iter().zip(&rendered.derived_settings);
         let edited = pairs.filter(|(actual, expected)| actual != expected);
-        Ok(edited.map(|(actual, _)| actual.0).collect())
+        Ok(edited.map(|((name, _), _)| *name).collect())
     }
 
     /// Names each card that has no alias as `spec` does. Its position changes when another card is
@@ -308,7 +302,8 @@ impl Domain {
         }
 
         // libvirt places the built-in devices of a VM of 0.3 alike on every host. Their addresses
-        // would only keep it from the nodes of that version.
+        // would only keep it from the nodes of that version. They are taken out first, since they would
+        // count as new hardware themselves.
         let controllers = std::mem::take(&mut settings.pci_controllers);
         let addresses = std::mem::take(&mut settings.pci_addresses);
         if configured.has_new_hardware() || derived.has_new_hardware() {
@@ -430,14 +425,14 @@ fn parse_ports(root: Node<'_, '_>) -> Vec<Port> {
     for (position, node) in (0..=u8::MAX).zip(interfaces) {
         let mut nic = Nic::parse(node, position);
         if let Some(card) = vlans.and_then(|vlans| find(vlans, "card", "mac", &nic.mac)) {
-            nic.tag = number(card, "@tag");
+            nic.tag = parse_at(card, "@tag");
         }
         ports.push(Port {
             nic,
             is_link_up: value(node, "link@state") != Some("down"),
             alias: text(node, "alias@name").filter(|alias| alias.starts_with("ua-")),
             tap: text(node, "target@dev"),
-            boot_order: number(node, "boot@order"),
+            boot_order: parse_at(node, "boot@order"),
         });
     }
     ports

@@ -74,9 +74,9 @@ impl HotplugIntent {
             old.nics.iter().partition(|nic| changes.remove_nets.contains(&nic.name()));
         intent.cards.extend(removed.iter().map(|nic| nic.mac.clone()));
         for nic in &new.nics {
-            let former = kept.iter().find(|other| other.index == nic.index);
+            let is_kept = kept.iter().any(|other| other.index == nic.index);
             let is_named = changes.set_nets.iter().any(|change| change.net == nic.name());
-            let is_added = former.is_none() && !changes.add_nets.is_empty();
+            let is_added = !is_kept && !changes.add_nets.is_empty();
             if is_named || is_added {
                 intent.cards.insert(nic.mac.clone());
             }
@@ -114,6 +114,7 @@ fn plug_disk(spec: &VmSpec, live: &Domain, disk: &Disk) -> Result<Vec<DiskStep>>
         check_can_plug(spec, live, disk.address)?;
     }
 
+    // The XML is rendered for the running hardware plus this disk, without other pending changes.
     let mut running = live.running_spec(spec);
     running.disks.retain(|other| other.index != disk.index);
     running.disks.push(disk.clone());
@@ -236,11 +237,9 @@ fn check_can_plug(spec: &VmSpec, live: &Domain, address: Option<PciAddress>) -> 
         );
     };
     // The running VM may have libvirt's own controller for that bus.
-    let live_controllers = &live.platform.settings.pci_controllers.0;
-    let controllers = &spec.platform.settings.pci_controllers.0;
-    let index = usize::from(address[0]).checked_sub(1);
+    let [bus, ..] = address;
     let has_same_bus = live.platform.is_q35() == spec.platform.is_q35()
-        && index.is_none_or(|index| live_controllers.get(index) == controllers.get(index));
+        && live.platform.controller_of_bus(bus) == spec.platform.controller_of_bus(bus);
     if !has_same_bus {
         fail!(Refused, "the running VM does not have its PCI bus yet");
     }

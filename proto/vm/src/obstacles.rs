@@ -12,7 +12,7 @@ use crate::models::DiskBus;
 use crate::rbd;
 use crate::render::{Q35_MEMORY_IN_40_BITS, SEED_ALIAS};
 use crate::spec::CDS_MAX;
-use crate::xml::{find, number, select, value};
+use crate::xml::{exists, find, parse_at, select, value};
 
 /// The children that an element may have. An element that is not listed may have no children.
 const CHILDREN: &[(&str, &str)] = &[
@@ -132,6 +132,7 @@ pub(crate) fn find_obstacles(root: Node<'_, '_>) -> Vec<String> {
     collect_element_obstacles(root, &mut obstacles);
     collect_drive_obstacles(root, &mut obstacles);
     collect_controller_obstacles(root, &mut obstacles);
+    collect_spice_obstacles(root, &mut obstacles);
     collect_setting_obstacles(root, &mut obstacles);
 
     let current_memory = value(root, "currentMemory");
@@ -145,10 +146,10 @@ pub(crate) fn find_obstacles(root: Node<'_, '_>) -> Vec<String> {
 /// Checks an element and its descendants against [`VALUES`] and [`CHILDREN`].
 fn collect_element_obstacles(node: Node<'_, '_>, obstacles: &mut Vec<String>) {
     let name = node.tag_name().name();
-    let is_own_image = name == "disk" && rbd::parse_source(node).is_some();
+    let is_rbd_disk = name == "disk" && rbd::parse_source(node).is_some();
     for rule in VALUES {
         if rule.element == name
-            && !(is_own_image && rule.path == "@type")
+            && !(is_rbd_disk && rule.path == "@type")
             && let Some(value) = value(node, rule.path)
             && !list_contains(rule.allowed, value)
         {
@@ -164,7 +165,7 @@ fn collect_element_obstacles(node: Node<'_, '_>, obstacles: &mut Vec<String>) {
             continue;
         }
         let child_name = child.tag_name().name();
-        if is_own_image && child_name == "source" {
+        if is_rbd_disk && child_name == "source" {
             continue;
         }
         if is_allowed_child(name, child_name) {
@@ -203,9 +204,8 @@ fn collect_controller_obstacles(root: Node<'_, '_>, obstacles: &mut Vec<String>)
     }
 }
 
-/// Reports the values that the settings of a spec cannot hold, although they have such an element.
-fn collect_setting_obstacles(root: Node<'_, '_>, obstacles: &mut Vec<String>) {
-    // A spec holds no password, and nothing else that protects SPICE's port or restricts its use.
+/// A spec holds no password, and nothing else that protects SPICE's port or restricts its use.
+fn collect_spice_obstacles(root: Node<'_, '_>, obstacles: &mut Vec<String>) {
     for graphics in select(root, "devices/graphics") {
         if graphics.attribute("type") != Some("spice") {
             continue;
@@ -219,11 +219,15 @@ fn collect_setting_obstacles(root: Node<'_, '_>, obstacles: &mut Vec<String>) {
             }
         }
         for name in ["channel", "clipboard", "filetransfer"] {
-            if !select(graphics, name).is_empty() {
+            if exists(graphics, name) {
                 obstacles.push(format!("<graphics><{name}>"));
             }
         }
     }
+}
+
+/// Reports the values that the settings of a spec cannot hold, although they have such an element.
+fn collect_setting_obstacles(root: Node<'_, '_>, obstacles: &mut Vec<String>) {
     for driver in select(root, "devices/interface/driver") {
         for attribute in driver.attributes() {
             if !list_contains("name,queues", attribute.name()) {
@@ -244,9 +248,9 @@ fn collect_setting_obstacles(root: Node<'_, '_>, obstacles: &mut Vec<String>) {
         obstacles.push("<cpu><numa>".to_owned());
     }
     // A spec has no such setting. It only widens the addresses of a VM that needs that.
-    let memory_kib: u64 = number(root, "memory").unwrap_or(0);
+    let memory_kib: u64 = parse_at(root, "memory").unwrap_or(0);
     let needs_wide_addresses = memory_kib > Q35_MEMORY_IN_40_BITS.0 / 1024;
-    if !select(root, "cpu/maxphysaddr").is_empty() && !needs_wide_addresses {
+    if exists(root, "cpu/maxphysaddr") && !needs_wide_addresses {
         obstacles.push("<cpu><maxphysaddr>".to_owned());
     }
 
@@ -268,20 +272,20 @@ fn collect_setting_obstacles(root: Node<'_, '_>, obstacles: &mut Vec<String>) {
 fn has_equal_numa_nodes(root: Node<'_, '_>) -> bool {
     let cells = select(root, "cpu/numa/cell");
     let Some(last_cell) = cells.last() else { return true };
-    let cores: usize = number(root, "vcpu").unwrap_or(1);
-    if number(root, "cpu/topology@sockets").unwrap_or(cores) != cells.len() {
+    let cores: usize = parse_at(root, "vcpu").unwrap_or(1);
+    if parse_at(root, "cpu/topology@sockets").unwrap_or(cores) != cells.len() {
         return false;
     }
 
     let cores_per_node = (cores / cells.len()).max(1);
-    let last_memory: u64 = number(*last_cell, "@memory").unwrap_or(0);
+    let last_memory: u64 = parse_at(*last_cell, "@memory").unwrap_or(0);
     // The first node also has the mebibytes that cannot be divided. libvirt prints KiB.
     let tolerance = cells.len() as u64 * 1024;
     cells.iter().enumerate().all(|(node, cell)| {
         let first = node * cores_per_node;
         let expected = [format!("{first}-{}", first + cores_per_node - 1), first.to_string()];
         expected.iter().any(|cpus| cell.attribute("cpus") == Some(cpus.as_str()))
-            && last_memory.abs_diff(number(*cell, "@memory").unwrap_or(0)) <= tolerance
+            && last_memory.abs_diff(parse_at(*cell, "@memory").unwrap_or(0)) <= tolerance
     })
 }
 
@@ -305,7 +309,7 @@ fn collect_drive_obstacles(root: Node<'_, '_>, obstacles: &mut Vec<String>) {
         {
             obstacles.push(format!("<disk>[{name},bus={bus}]"));
         }
-        if is_disk && !select(drive, "readonly").is_empty() {
+        if is_disk && exists(drive, "readonly") {
             obstacles.push(format!("<disk>[{name},readonly]"));
         }
 
@@ -328,7 +332,7 @@ fn collect_drive_obstacles(root: Node<'_, '_>, obstacles: &mut Vec<String>) {
 /// Returns a part of a drive's SCSI address, or 0 if the drive is on another bus.
 fn scsi_part(drive: Node<'_, '_>, path: &str) -> u32 {
     let is_scsi = value(drive, "target@bus") == Some("scsi");
-    number::<u32>(drive, path).filter(|_| is_scsi).unwrap_or(0)
+    parse_at::<u32>(drive, path).filter(|_| is_scsi).unwrap_or(0)
 }
 
 /// Returns whether a comma-separated list has this word.

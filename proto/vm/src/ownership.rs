@@ -45,7 +45,7 @@ pub struct OwnerRecord {
     pub generation: u64,
     /// The time of the last change in milliseconds, raised above that of the record before. It is 0 up
     /// to release 0.4.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "crate::settings::is_default")]
     pub revision: u64,
     /// Whether the owner has yet to replace the spec copy, which is therefore older.
     pub supersedes_copy: bool,
@@ -64,10 +64,6 @@ pub struct OwnerRecord {
     /// The snapshot that is being taken or removed. A takeover deletes it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unfinished_snapshot: Option<String>,
-}
-
-fn is_zero(number: &u64) -> bool {
-    *number == 0
 }
 
 /// The record that counts among those that were read.
@@ -105,6 +101,7 @@ impl HostIdentity {
             compare(&self.node_id, &other.node_id),
             compare(&self.installation, &other.installation),
         ];
+        // An ID that either side lacks does not count.
         let compared = results.iter().flatten().count();
         let equal = results.iter().flatten().filter(|is_equal| **is_equal).count();
         equal >= compared.clamp(1, 2)
@@ -157,16 +154,15 @@ impl VmSpec {
     pub fn has_same_disks(&self, other: &Self) -> bool {
         self.disks.len() == other.disks.len()
             && self.disks.iter().all(|disk| {
-                other
-                    .disk_on(&disk.volume_id())
-                    .is_some_and(|same| same.is_detached == disk.is_detached)
+                let counterpart = other.disk_on(&disk.volume_id());
+                counterpart.is_some_and(|counterpart| counterpart.is_detached == disk.is_detached)
             })
     }
 
     /// Returns whether it attaches a volume that `former` does not.
     pub fn gains_disk_over(&self, former: &Self) -> bool {
         self.attached_disks()
-            .any(|disk| former.disk_on(&disk.volume_id()).is_none_or(|same| same.is_detached))
+            .any(|disk| former.disk_on(&disk.volume_id()).is_none_or(|old| old.is_detached))
     }
 }
 

@@ -102,6 +102,7 @@ pub(crate) fn parse_quirks(root: Node<'_, '_>, is_plain_uefi: bool) -> BTreeSet<
     cds.retain(|drive| drive.attribute("device") == Some("cdrom"));
     // libvirt sorts the drives by bus. Of peerage's CD drives, only the first has no alias of its own.
     let first_cd = cds.iter().copied().find(|cd| !has_own_alias(*cd));
+    let first_cd_serial = first_cd.and_then(|cd| value(cd, "serial"));
 
     let usb = find(root, "devices/controller", "type", "usb");
     let usb_model = usb.and_then(|controller| controller.attribute("model")).unwrap_or_default();
@@ -109,6 +110,7 @@ pub(crate) fn parse_quirks(root: Node<'_, '_>, is_plain_uefi: bool) -> BTreeSet<
     let channels = select(root, "devices/channel/target");
     let has_virtio_console = has(root, "devices/console/target", "type", "virtio");
     let has_virtio_ports = has_virtio_console || !channels.is_empty();
+    let has_spice = has(root, "devices/graphics", "type", "spice");
     let agent_port = channel_position(&channels, AGENT_PORT);
     let spice_port = channel_position(&channels, SPICE_PORT);
 
@@ -125,17 +127,11 @@ pub(crate) fn parse_quirks(root: Node<'_, '_>, is_plain_uefi: bool) -> BTreeSet<
         (Quirk::VirtioConsole, has_virtio_console),
         (Quirk::NoSerialController, !has_controller(root, "virtio-serial") && !has_virtio_ports),
         (Quirk::NoAgentChannel, agent_port.is_none()),
-        (
-            Quirk::NoSpiceChannel,
-            has(root, "devices/graphics", "type", "spice") && spice_port.is_none(),
-        ),
+        (Quirk::NoSpiceChannel, has_spice && spice_port.is_none()),
         (Quirk::SpiceChannelFirst, spice_port.is_some() && spice_port < agent_port),
         (Quirk::NoRng, !exists(root, "devices/rng")),
         (Quirk::NoCdDrive, cds.is_empty()),
-        (
-            Quirk::CloudInitCd,
-            first_cd.and_then(|cd| value(cd, "serial")) == Some(CLOUD_INIT_SERIAL),
-        ),
+        (Quirk::CloudInitCd, first_cd_serial == Some(CLOUD_INIT_SERIAL)),
         (Quirk::NoVideo, !exists(root, "devices/video")),
         (Quirk::SpareScsi, has_spare_controller(root, "scsi")),
         (Quirk::SpareSata, !is_q35 && has_spare_controller(root, "sata")),

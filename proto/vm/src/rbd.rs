@@ -48,8 +48,6 @@ pub fn parse_qemu_file(file: &str) -> Option<String> {
     // A raw disk need not have a node for its format.
     let image = options.get("file").unwrap_or(&options);
     let login = CephLogin::from_config_path(image["conf"].as_str()?)?;
-    Some(source_name(
-        login.fsid,
-        &format!("{}/{}", image["pool"].as_str()?, image["image"].as_str()?),
-    ))
+    let pool_and_image = format!("{}/{}", image["pool"].as_str()?, image["image"].as_str()?);
+    Some(source_name(login.fsid, &pool_and_image))
 }

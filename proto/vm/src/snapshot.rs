@@ -9,7 +9,7 @@ use crate::domain::Domain;
 use crate::plan::repair_boot_order;
 use crate::spec::{Disk, VmSpec, Volume};
 use crate::storage::DiskSource;
-use crate::xml::{Element, element, escape, number, parse, select, text, value};
+use crate::xml::{Element, element, escape, parse, parse_at, select, text, value};
 use crate::{Result, fail};
 
 /// Parses a record. Returns the snapshot, and `true` if the snapshot is external.
@@ -19,7 +19,7 @@ use crate::{Result, fail};
 pub fn parse_snapshot(xml: &str) -> Result<(Snapshot, bool)> {
     let document = parse(xml)?;
     let root = document.root_element();
-    let time_s: u32 = number(root, "creationTime").unwrap_or(0);
+    let time_s: u32 = parse_at(root, "creationTime").unwrap_or(0);
     let snapshot = Snapshot {
         name: text(root, "name").unwrap_or_default(),
         parent: text(root, "parent/name"),
@@ -177,9 +177,7 @@ pub fn rolled_back_spec(current: &VmSpec, saved: &VmSpec) -> Result<VmSpec> {
     // Only root can open a port, by adopting a VM.
     spec.platform.settings.spice_port =
         current.platform.settings.spice_port.filter(|_| spec.platform.settings.spice);
-    spec.retain_devices(|device| {
-        current.device(&device.name).is_some_and(|own| own.kind == device.kind)
-    });
+    spec.retain_devices(|device| current.has_device_like(device));
     if spec.devices.len() < saved.devices.len() {
         repair_boot_order(&mut spec, saved);
     }

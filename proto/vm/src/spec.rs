@@ -385,7 +385,7 @@ impl FileRef {
     #[must_use]
     pub fn sibling(&self, name: &str) -> Self {
         let (subdirectory, _) = self.split();
-        self.dir.file(format!("{}/{name}", subdirectory).trim_start_matches('/'))
+        self.dir.file(format!("{subdirectory}/{name}").trim_start_matches('/'))
     }
 
     /// Returns the path by which this qcow2 file's header refers to its backing file `base`. The
@@ -415,7 +415,7 @@ impl FileRef {
     pub fn label(&self) -> String {
         let (_, name) = self.split();
         match &self.dir.storage {
-            Some(id) => format!("{id}/{}", name),
+            Some(id) => format!("{id}/{name}"),
             None => self.path(),
         }
     }
@@ -475,24 +475,16 @@ impl Volume {
 
     /// Returns the volume whose name has one more letter, such as `disk0b.qcow2` for `disk0.qcow2`.
     fn with_suffix(&self, letter: char) -> Self {
-        match self {
-            Self::File(FileRef { dir, file }) => {
-                let name = format!("{}{letter}.qcow2", file.trim_end_matches(".qcow2"));
-                Self::File(dir.file(name))
+        let mut renamed = self.clone();
+        match &mut renamed {
+            Self::File(FileRef { file, .. }) => {
+                *file = format!("{}{letter}.qcow2", file.trim_end_matches(".qcow2"))
             }
-            Self::Logical(volume) => {
-                let name = format!("{}{letter}", volume.name);
-                Self::Logical(LogicalVolume { name, ..volume.clone() })
-            }
-            Self::Zvol(volume) => {
-                let name = format!("{}{letter}", volume.name);
-                Self::Zvol(ZfsVolume { name, ..volume.clone() })
-            }
-            Self::Rbd(image) => {
-                let name = format!("{}{letter}", image.name);
-                Self::Rbd(RbdImage { name, ..image.clone() })
-            }
+            Self::Logical(LogicalVolume { name, .. })
+            | Self::Zvol(ZfsVolume { name, .. })
+            | Self::Rbd(RbdImage { name, .. }) => name.push(letter),
         }
+        renamed
     }
 }
 
@@ -565,6 +557,30 @@ impl Nic {
 }
 
 impl VmSpec {
+    /// Returns a VM without disks, cards or options.
+    pub(crate) fn new(id: VmId, name: String, platform: Platform) -> Self {
+        Self {
+            id,
+            name,
+            title: None,
+            description: None,
+            metadata: Vec::new(),
+            platform,
+            disks: Vec::new(),
+            nics: Vec::new(),
+            devices: Vec::new(),
+            cd: None,
+            cd_port: None,
+            further_cds: Vec::new(),
+            boot: Vec::new(),
+            onboot: false,
+            startup: Startup::default(),
+            failover: None,
+            protection: false,
+            template: false,
+            cloud_init: None,
+        }
+    }
     /// Returns the disks with which it starts.
     pub fn attached_disks(&self) -> impl Iterator<Item = &Disk> {
         self.disks.iter().filter(|disk| !disk.is_detached)

@@ -251,24 +251,20 @@ impl Volume {
     ///
     /// Returns `None` unless the offered volume is this volume, as seen from the other host.
     pub(crate) fn shared_chain(&self, offered: &Chain) -> Option<Chain> {
-        let (local, remote) = match (self, &offered.volume) {
-            (Self::File(local), Self::File(remote)) => (local, remote),
-            (Self::Rbd(_), Self::Rbd(_)) if self.id() == offered.volume.id() => {
-                let format = self.capabilities().format;
-                let bases = Vec::new();
-                return Some(Chain { volume: self.clone(), format, size: offered.size, bases });
-            }
-            (Self::File(_) | Self::Logical(_) | Self::Zvol(_) | Self::Rbd(_), _) => return None,
-        };
-        let has_same_relative_path = local.file == remote.file;
-        if !has_same_relative_path || offered.outside_base().is_some() {
-            return None;
-        }
-
         let mut bases = Vec::new();
-        for base in &offered.bases {
-            let relative_path = &base.file.file;
-            bases.push(Base { file: local.dir.file(relative_path), ..base.clone() });
+        match (self, &offered.volume) {
+            (Self::File(local), Self::File(remote)) => {
+                let has_same_relative_path = local.file == remote.file;
+                if !has_same_relative_path || offered.outside_base().is_some() {
+                    return None;
+                }
+                for base in &offered.bases {
+                    let relative_path = &base.file.file;
+                    bases.push(Base { file: local.dir.file(relative_path), ..base.clone() });
+                }
+            }
+            (Self::Rbd(_), Self::Rbd(_)) if self.id() == offered.volume.id() => {}
+            (Self::File(_) | Self::Logical(_) | Self::Zvol(_) | Self::Rbd(_), _) => return None,
         }
         let format = self.capabilities().format;
         Some(Chain { volume: self.clone(), format, size: offered.size, bases })

@@ -58,8 +58,14 @@ pub(crate) fn text(node: Node<'_, '_>, path: &str) -> Option<String> {
 }
 
 /// Parses the [`value`] at a path. Returns `None` if it is missing or is not a `T`.
-pub(crate) fn number<T: std::str::FromStr>(node: Node<'_, '_>, path: &str) -> Option<T> {
+pub(crate) fn parse_at<T: std::str::FromStr>(node: Node<'_, '_>, path: &str) -> Option<T> {
     value(node, path)?.parse().ok()
+}
+
+/// Parses a [`value`] such as `0x1f`.
+pub(crate) fn hex<T: TryFrom<u32>>(node: Node<'_, '_>, path: &str) -> Option<T> {
+    let digits = value(node, path)?.strip_prefix("0x")?;
+    u32::from_str_radix(digits, 16).ok()?.try_into().ok()
 }
 
 /// Returns whether XML allows the character, and it is no control other than a line feed or a tab.

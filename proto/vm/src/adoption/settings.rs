@@ -14,7 +14,7 @@ use crate::Result;
 use crate::hardware::disk::Drive;
 use crate::hardware::pci_xml::parse_pci_address;
 use crate::spec::VmSpec;
-use crate::xml::{number, parse, select, value};
+use crate::xml::{parse, parse_at, select, value};
 
 /// Where an element has the value that distinguishes it from its siblings.
 const KINDS: &[(&str, &str)] = &[
@@ -147,7 +147,7 @@ fn is_derived(node: Node<'_, '_>, name: &str, value: &str) -> bool {
     };
     let Some([_, slot, function]) = parse_pci_address(controller) else { return false };
     match name {
-        "chassis" | "chassisNr" => value.parse::<u8>().ok() == number(controller, "@index"),
+        "chassis" | "chassisNr" => value.parse::<u8>().ok() == parse_at(controller, "@index"),
         "port" => value == format!("{:#x}", u32::from(slot) * 8 + u32::from(function)),
         _ => false,
     }

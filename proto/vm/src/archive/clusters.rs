@@ -28,13 +28,13 @@ pub trait ClusterSink {
 pub(super) struct ClusterSet {
     bits: Vec<u8>,
     total: u64,
-    seen: u64,
+    count: u64,
 }
 
 impl ClusterSet {
     pub(super) fn new(disk_bytes: u64) -> Self {
         let total = disk_bytes.div_ceil(CLUSTER_BYTES as u64);
-        Self { bits: vec![0; total.div_ceil(8) as usize], total, seen: 0 }
+        Self { bits: vec![0; total.div_ceil(8) as usize], total, count: 0 }
     }
 
     pub(super) fn insert(&mut self, cluster: u64) -> io::Result<()> {
@@ -43,15 +43,15 @@ impl ClusterSet {
         let bit = 1 << (cluster % 8);
         require(*byte & bit == 0, ArchiveError::Position)?;
         *byte |= bit;
-        self.seen += 1;
+        self.count += 1;
         Ok(())
     }
 
     pub(super) fn count(&self) -> u64 {
-        self.seen
+        self.count
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.seen == self.total
+        self.count == self.total
     }
 }

@@ -29,8 +29,6 @@ pub fn permanent_tpm_state(volume: &[u8]) -> Option<&[u8]> {
 
 /// Copies UEFI variables into the empty store of a larger layout. Both have the same records.
 pub fn move_variables(variables: &[u8], mut template: Vec<u8>) -> Option<Vec<u8>> {
-    let store_end =
-        |file: &[u8]| Some(STORE_FORMAT.start + little_endian(file.get(STORE_SIZE)?) as usize);
     let records = variables.get(FIRST_VARIABLE..store_end(variables)?)?;
     let end = store_end(&template)?;
     if variables[STORE_FORMAT] != template[STORE_FORMAT] {
@@ -40,6 +38,10 @@ pub fn move_variables(variables: &[u8], mut template: Vec<u8>) -> Option<Vec<u8>
     store.fill(0xff);
     store.get_mut(..records.len())?.copy_from_slice(records);
     Some(template)
+}
+
+fn store_end(file: &[u8]) -> Option<usize> {
+    Some(STORE_FORMAT.start + little_endian(file.get(STORE_SIZE)?) as usize)
 }
 
 /// Returns a qcow2 image with this content. Fedora's firmware has its variables in that format.

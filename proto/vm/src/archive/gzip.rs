@@ -23,8 +23,10 @@ impl<R: BufRead> Read for GzipMembers<R> {
                 return Ok(length);
             }
             let has_next = member.get_mut().fill_buf()?.first() == Some(&GZIP_FIRST_BYTE);
-            let finished = self.0.take().filter(|_| has_next);
-            self.0 = finished.map(|member| GzDecoder::new(member.into_inner()));
+            self.0 = match self.0.take() {
+                Some(finished) if has_next => Some(GzDecoder::new(finished.into_inner())),
+                _ => None,
+            };
         }
         Ok(0)
     }

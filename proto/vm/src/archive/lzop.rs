@@ -41,10 +41,8 @@ impl<R: Read> LzopDecoder<R> {
         let header = read_array::<FIXED_HEADER_BYTES>(&mut input)?;
         let is_lzo1x = (1..=3).contains(&header[15]);
         let flags = big_endian(&header[17..21]);
-        require(
-            header.starts_with(MAGIC) && is_lzo1x && flags & UNSUPPORTED_FLAGS == 0,
-            ArchiveError::Header,
-        )?;
+        let is_supported = is_lzo1x && flags & UNSUPPORTED_FLAGS == 0;
+        require(header.starts_with(MAGIC) && is_supported, ArchiveError::Header)?;
 
         let name_and_checksum = usize::from(header[FIXED_HEADER_BYTES - 1]) + 4;
         input.read_exact(&mut vec![0; name_and_checksum])?;

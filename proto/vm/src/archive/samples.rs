@@ -24,9 +24,8 @@ fn put(bytes: &mut [u8], offset: usize, value: &[u8]) {
 pub fn vma(config: &str, devices: &[(&str, &[u8])]) -> Vec<u8> {
     let mut clusters = Vec::new();
     for (id, (_, data)) in (1_u8..).zip(devices) {
-        clusters.extend(
-            (0_u32..).zip(data.chunks(CLUSTER_BYTES)).map(|(number, data)| (id, number, data)),
-        );
+        let numbered = (0_u32..).zip(data.chunks(CLUSTER_BYTES));
+        clusters.extend(numbered.map(|(number, data)| (id, number, data)));
     }
     clusters.sort_by_key(|(_, number, _)| number % 97 != 2);
 
@@ -117,9 +116,9 @@ pub fn vmdk(disk: &[u8]) -> Vec<u8> {
         let mut encoder = ZlibEncoder::new(Vec::new(), Compression::fast());
         let data =
             encoder.write_all(grain).and_then(|()| encoder.finish()).expect("it writes to memory");
-        file.extend(
-            [&sector.to_le_bytes()[..], &(data.len() as u32).to_le_bytes(), &data].concat(),
-        );
+        file.extend(sector.to_le_bytes());
+        file.extend((data.len() as u32).to_le_bytes());
+        file.extend(data);
         file.resize(file.len().next_multiple_of(512), 0);
     }
 

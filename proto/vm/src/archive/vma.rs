@@ -132,19 +132,18 @@ impl VmaHeader {
     /// # Errors
     /// The archive is damaged or incomplete, or the sink has failed.
     pub fn read_data(&self, input: &mut dyn Read, sink: &mut dyn ClusterSink) -> io::Result<()> {
-        let mut seen: Vec<_> =
+        let mut decoded: Vec<_> =
             self.devices.iter().map(|device| ClusterSet::new(device.size)).collect();
         let mut empty_extents = 0;
         while let Some(mut extent) = read_next::<EXTENT_HEADER_BYTES>(input)? {
             verify_checksum(&mut extent, EXTENT_CHECKSUM)?;
-            require(
-                extent.starts_with(EXTENT_MAGIC) && extent[UUID] == self.uuid,
-                ArchiveError::Header,
-            )?;
+            let is_of_archive = extent.starts_with(EXTENT_MAGIC) && extent[UUID] == self.uuid;
+            require(is_of_archive, ArchiveError::Header)?;
 
             let mut blocks = 0;
             let mut is_empty = true;
             for entry in extent[EXTENT_CHECKSUM.end..].chunks(CLUSTER_ENTRY_BYTES) {
+                // The mask has a bit for each block that is stored. An unused entry has no device.
                 let mask = big_endian(&entry[..2]) as u16;
                 let id = entry[3];
                 let cluster = big_endian(&entry[4..]);
@@ -153,7 +152,7 @@ impl VmaHeader {
                 }
                 let position = self.devices.iter().position(|device| device.id == id);
                 let position = position.ok_or(ArchiveError::Position)?;
-                seen[position].insert(cluster)?;
+                decoded[position].insert(cluster)?;
                 if mask != 0 {
                     read_cluster(input, mask, sink.buffer(position, cluster)?)?;
                 }
@@ -164,7 +163,7 @@ impl VmaHeader {
             require(empty_extents <= EMPTY_EXTENTS_MAX, ArchiveError::TooLarge)?;
             require(blocks == big_endian(&extent[EXTENT_BLOCKS]), ArchiveError::Header)?;
         }
-        require(seen.iter().all(ClusterSet::is_full), ArchiveError::Truncated)
+        require(decoded.iter().all(ClusterSet::is_full), ArchiveError::Truncated)
     }
 }
 
@@ -182,7 +181,7 @@ fn read_cluster(input: &mut dyn Read, mask: u16, buffer: &mut [u8]) -> io::Resul
     Ok(())
 }
 
-/// Unlike the specification says, the length of a blob is little-endian (`vma-reader.c`).
+/// Contrary to the specification, the length of a blob is little-endian (`vma-reader.c`).
 fn read_blob<'a>(blobs: &'a [u8], offset: &[u8]) -> Option<&'a [u8]> {
     let (length, rest) = blobs.get(big_endian(offset) as usize..)?.split_at_checked(2)?;
     rest.get(..little_endian(length) as usize)?.split(|byte| *byte == 0).next()

@@ -6,6 +6,7 @@
 //! descriptor can name other files, and is only checked for that.
 
 use std::io::{self, Read};
+use std::ops::Range;
 
 use flate2::{Decompress, FlushDecompress, Status};
 
@@ -23,6 +24,16 @@ const DIRECTORY_AT_END: u64 = u64::MAX;
 const DESCRIPTOR_SECTORS_MAX: u64 = 2048;
 /// Maximum number of grains of a file without markers. Their map takes 32 MiB for 256 GiB of data.
 const MAPPED_GRAINS_MAX: usize = 4 << 20;
+
+// The fields of the header.
+const FLAGS: Range<usize> = 8..12;
+const CAPACITY: Range<usize> = 12..20;
+const GRAIN_SIZE: Range<usize> = 20..28;
+const DESCRIPTOR_OFFSET: Range<usize> = 28..36;
+const DESCRIPTOR_SIZE: Range<usize> = 36..44;
+const ENTRIES_PER_TABLE: Range<usize> = 44..48;
+const DIRECTORY_OFFSET: Range<usize> = 56..64;
+const OVERHEAD: Range<usize> = 64..72;
 
 // The types of the markers that precede no grain.
 const END_MARKER: u64 = 0;
@@ -50,23 +61,24 @@ impl<'a> VmdkReader<'a> {
         (&mut *input).take(SECTOR_BYTES as u64).read_to_end(&mut header)?;
         let is_supported = header.len() == SECTOR_BYTES
             && header.starts_with(b"KDMV")
-            && little_endian(&header[20..28]) == GRAIN_SECTORS
-            && little_endian(&header[44..48]) == TABLE_ENTRIES;
+            && little_endian(&header[GRAIN_SIZE]) == GRAIN_SECTORS
+            && little_endian(&header[ENTRIES_PER_TABLE]) == TABLE_ENTRIES;
         if !is_supported {
             return Ok(None);
         }
         let mut reader = Self {
             input,
             position: 1,
-            capacity: little_endian(&header[12..20]),
-            directory: little_endian(&header[56..64]),
-            first_grain: little_endian(&header[64..72]),
-            is_compressed: little_endian(&header[8..12]) & COMPRESSED_FLAG != 0,
+            capacity: little_endian(&header[CAPACITY]),
+            directory: little_endian(&header[DIRECTORY_OFFSET]),
+            first_grain: little_endian(&header[OVERHEAD]),
+            is_compressed: little_endian(&header[FLAGS]) & COMPRESSED_FLAG != 0,
         };
         require(reader.capacity <= DISK_BYTES_MAX / SECTOR_BYTES as u64, ArchiveError::TooLarge)?;
 
-        let descriptor_at = little_endian(&header[28..36]);
-        let descriptor_sectors = little_endian(&header[36..44]).min(DESCRIPTOR_SECTORS_MAX);
+        let descriptor_at = little_endian(&header[DESCRIPTOR_OFFSET]);
+        let descriptor_sectors =
+            little_endian(&header[DESCRIPTOR_SIZE]).min(DESCRIPTOR_SECTORS_MAX);
         if descriptor_at == 0 || reader.capacity == 0 {
             return Ok(None);
         }
@@ -90,32 +102,31 @@ impl<'a> VmdkReader<'a> {
     fn read_marked(&mut self, disk: usize, sink: &mut dyn ClusterSink) -> io::Result<()> {
         // QEMU writes the tables first, and no end marker. Only they show that all grains are there.
         let has_tables_first = self.directory < self.first_grain;
-        let mut listed = 0;
+        let mut listed_grains = 0;
         if has_tables_first {
             self.read_tables(|_, _| {
-                listed += 1;
+                listed_grains += 1;
                 Ok(())
             })?;
-            if listed == 0 {
+            if listed_grains == 0 {
                 return Ok(());
             }
         }
         self.skip_to(self.first_grain)?;
 
-        let mut seen = ClusterSet::new(self.size());
+        let mut decoded = ClusterSet::new(self.size());
         let mut inflater = Decompress::new(true);
         let mut has_footer = false;
         while let Some(marker) = read_next::<SECTOR_BYTES>(self.input)? {
             self.position += 1;
+            // This is the position of a grain in the disk, or the length of what follows another marker.
             let sectors = little_endian(&marker[..8]);
-            if little_endian(&marker[8..12]) > 0 {
+            let is_grain = little_endian(&marker[8..12]) > 0;
+            if is_grain {
                 require(sectors.is_multiple_of(GRAIN_SECTORS), ArchiveError::Position)?;
-                seen.insert(sectors / GRAIN_SECTORS)?;
-                self.read_grain(
-                    &marker,
-                    &mut inflater,
-                    sink.buffer(disk, sectors / GRAIN_SECTORS)?,
-                )?;
+                let cluster = sectors / GRAIN_SECTORS;
+                decoded.insert(cluster)?;
+                self.read_grain(&marker, &mut inflater, sink.buffer(disk, cluster)?)?;
                 continue;
             }
             let kind = little_endian(&marker[12..16]);
@@ -128,7 +139,7 @@ impl<'a> VmdkReader<'a> {
 
         let is_complete = match self.directory {
             DIRECTORY_AT_END => has_footer,
-            _ if has_tables_first => seen.count() == listed,
+            _ if has_tables_first => decoded.count() == listed_grains,
             directory => self.position > directory,
         };
         require(is_complete, ArchiveError::Truncated)
@@ -167,9 +178,9 @@ impl<'a> VmdkReader<'a> {
         })?;
         grains.sort_unstable();
 
-        let mut seen = ClusterSet::new(self.size());
+        let mut decoded = ClusterSet::new(self.size());
         for (sector, cluster) in grains {
-            seen.insert(cluster.into())?;
+            decoded.insert(cluster.into())?;
             self.skip_to(sector.into())?;
             self.input.read_exact(sink.buffer(disk, cluster.into())?)?;
             self.position += GRAIN_SECTORS;
@@ -190,9 +201,8 @@ impl<'a> VmdkReader<'a> {
             self.skip_to(table_at)?;
             let table = read_array::<TABLE_BYTES>(self.input)?;
             self.position += (TABLE_BYTES / SECTOR_BYTES) as u64;
-            for (cluster, sector) in
-                (index * TABLE_ENTRIES..).zip(table.chunks(4).map(little_endian))
-            {
+            let sectors = table.chunks(4).map(little_endian);
+            for (cluster, sector) in (index * TABLE_ENTRIES..).zip(sectors) {
                 // 0 is a missing grain, and 1 a grain of zeros.
                 if sector > 1 {
                     visit(sector as u32, cluster as u32)?;

@@ -21,10 +21,7 @@ impl CloudInit {
         let revoked_keys =
             history.revoked_keys.iter().map(|key| format!("{}:{}", key.revision, key.base64));
         let card = macs.first().map(|(index, _)| card_name(*index));
-        let ssh_passwords = match self.accepts_ssh_password() {
-            Some(true) => "yes",
-            _ => "no",
-        };
+        let ssh_passwords = if self.accepts_ssh_password() == Some(true) { "yes" } else { "no" };
         // Otherwise the user-data does not name the password that is valid in the guest. A recovery
         // without the secrets has lost the hash, but has not revoked it.
         let knows_password =

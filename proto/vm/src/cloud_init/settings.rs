@@ -70,32 +70,34 @@ impl CloudInit {
             Some(text) => Some(parse_user_data(text, options.raw_user_data)?),
             None => inherited_login.user_data,
         };
-        let kept = list_keys(&ssh_keys, user_data.as_deref());
-        let mut history = source.history.of_clone(&source.authorized_keys(), &kept);
-        if is_clone && replaces_login {
-            history.source_user = Some(source.user.clone().unwrap_or_default());
-            history.is_password_cleared = password_hash.is_none() && source.password_hash.is_some();
-        } else {
-            // The source may never have booted, and so still have the login of its own source.
-            if source.user.is_some() {
-                history.source_user.clone_from(&source.history.source_user);
-            }
-            history.is_password_cleared = source.history.is_password_cleared;
-        }
         let mut settings = Self {
             hostname: options.hostname.as_ref().unwrap_or(name).to_string(),
             user,
-            history,
             ssh_keys,
             password_hash,
             user_data,
             addresses: parse_addresses(options)?,
-            gateways: Vec::new(),
             dns: source.dns.clone(),
-            is_restored: false,
+            ..Self::default()
         };
         settings.set_gateways(&options.gateways, &source)?;
         settings.set_dns(&options.dns, &source);
+
+        // The history lets the boothook remove the source's login from the cloned disk.
+        settings.history =
+            source.history.of_clone(&source.authorized_keys(), &settings.authorized_keys());
+        let history = &mut settings.history;
+        if is_clone && replaces_login {
+            history.source_user = Some(source.user.unwrap_or_default());
+            history.is_password_cleared =
+                settings.password_hash.is_none() && source.password_hash.is_some();
+        } else {
+            // The source may never have booted, and so still have the login of its own source.
+            if source.user.is_some() {
+                history.source_user = source.history.source_user;
+            }
+            history.is_password_cleared = source.history.is_password_cleared;
+        }
         Ok(settings)
     }
 
@@ -122,9 +124,11 @@ impl CloudInit {
         }
     }
 
-    /// Returns the lines of the SSH keys that cloud-init lets in, also through the user-data.
+    /// Returns the lines of the SSH keys that cloud-init authorizes, also through the user-data.
     pub(super) fn authorized_keys(&self) -> Vec<String> {
-        list_keys(&self.ssh_keys, self.user_data.as_deref())
+        let mut keys = self.ssh_keys.clone();
+        keys.extend(self.user_data.as_deref().and_then(authorized_keys_in).unwrap_or_default());
+        keys
     }
 
     /// Returns the Base64 of the keys that were revoked after the revision of `old`.
@@ -223,12 +227,6 @@ impl CloudInit {
             public_keys: self.ssh_keys.clone(),
         }
     }
-}
-
-fn list_keys(ssh_keys: &[String], user_data: Option<&str>) -> Vec<String> {
-    let mut keys = ssh_keys.to_vec();
-    keys.extend(user_data.and_then(authorized_keys_in).unwrap_or_default());
-    keys
 }
 
 /// Refuses a user, SSH keys or a password that a user-data file would override.

@@ -94,7 +94,8 @@ impl IdMap {
             .any(|tag| entries.iter().filter(|entry| entry[..2] == tag.to_le_bytes()).count() > 1)
     }
 
-    /// An ACL is a version of 4 bytes, and then entries of a tag, permissions and an ID.
+    /// Replaces each ID in an ACL with the result of `map`, which gets the ranges for its kind. An
+    /// ACL is a version of 4 bytes, and then entries of a tag, permissions and an ID.
     fn map_acl(&self, acl: &mut [u8], mut map: impl FnMut(&[&Range], u32) -> u32) {
         let users = Vec::from_iter(self.users());
         let groups = Vec::from_iter(self.groups());
@@ -151,7 +152,7 @@ fn root_of<'r>(mut ranges: impl Iterator<Item = &'r Range>) -> u32 {
     ranges.find(|range| range.start == 0).map(|range| range.host_start).unwrap_or_default()
 }
 
-/// The engine leaves an ID outside its ranges as it is, and so does this.
+/// Maps a host's ID to the container's. Like the engine, it keeps an ID outside the ranges.
 fn unshift<'r>(ranges: impl Iterator<Item = &'r Range>, id: u32) -> u32 {
     for range in ranges {
         if let Some(offset) = range.offset_on_host(id) {

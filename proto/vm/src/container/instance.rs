@@ -70,10 +70,8 @@ impl InstanceConfig {
             }
             // With a name that follows from its path, a change of another mount leaves it mounted.
             let hash = digest(&SHA256, mount.path.as_bytes());
-            devices.insert(
-                format!("{MOUNT_PREFIX}{}", data_encoding::HEXLOWER.encode(&hash.as_ref()[..6])),
-                device,
-            );
+            let suffix = data_encoding::HEXLOWER.encode(&hash.as_ref()[..6]);
+            devices.insert(format!("{MOUNT_PREFIX}{suffix}"), device);
         }
         if spec.template || startability == Startability::Locked {
             // The engine's error quotes this name.
@@ -87,14 +85,10 @@ impl InstanceConfig {
     /// Returns the names of the options and devices in which `actual` differs. The engine's own
     /// state does not count.
     pub fn differences(&self, actual: &Self) -> Vec<String> {
-        let keys: BTreeSet<&String> = self.config.keys().chain(actual.config.keys()).collect();
-        let devices: BTreeSet<&String> = self.devices.keys().chain(actual.devices.keys()).collect();
-        let keys = keys
-            .into_iter()
-            .filter(|key| !is_volatile(key) && self.config.get(*key) != actual.config.get(*key));
-        let devices =
-            devices.into_iter().filter(|name| self.devices.get(*name) != actual.devices.get(*name));
-        keys.chain(devices).cloned().collect()
+        let mut names = differing_keys(&self.config, &actual.config);
+        names.retain(|key| !is_volatile(key));
+        names.extend(differing_keys(&self.devices, &actual.devices));
+        names
     }
 
     /// Adds the engine's own state from `actual`, which an update must repeat.
@@ -108,6 +102,14 @@ impl InstanceConfig {
     pub fn root(&self, key: &str) -> Option<&str> {
         self.devices.get("root")?.get(key).map(String::as_str)
     }
+}
+
+fn differing_keys<V: PartialEq>(
+    left: &BTreeMap<String, V>,
+    right: &BTreeMap<String, V>,
+) -> Vec<String> {
+    let keys: BTreeSet<&String> = left.keys().chain(right.keys()).collect();
+    keys.into_iter().filter(|key| left.get(*key) != right.get(*key)).cloned().collect()
 }
 
 fn is_volatile(key: &str) -> bool {

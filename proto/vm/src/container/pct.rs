@@ -23,6 +23,7 @@ pub const PCT_CONFIG: &str = "etc/vzdump/pct.conf";
 pub const PCT_FIREWALL: &str = "etc/vzdump/pct.fw";
 
 const TAGS_MAX: usize = 100;
+const NOT_IMPORTED: &str = "peerage has no such setting for containers, so it is left out";
 
 /// The settings without an effect here, or whose effect is already in the container's files.
 const IGNORED_KEYS: [&str; 9] = [
@@ -169,10 +170,7 @@ impl Translation<'_> {
         let memory = mebibytes.map(u64::from).map_or(DEFAULT_MEMORY, ByteSize::mib);
         // Without the key, a container runs on all cores.
         let cores = self.take_with("cores", |text| text.parse().ok()).unwrap_or(limits.cores);
-        let mut wanted = self.draft.spec.clone();
-        wanted.memory = memory;
-        wanted.cores = cores;
-        self.draft.inherit_resources(&wanted)
+        self.draft.inherit_resources(memory, cores)
     }
 
     fn take_options(&mut self) {
@@ -198,16 +196,17 @@ impl Translation<'_> {
 
     /// vzdump includes a volume with `backup=1` at its mount point, so that becomes part of the disk.
     fn take_volumes(&mut self) -> Result<()> {
-        let mut bytes =
-            take_size(&mut Properties::parse(&self.take("rootfs").unwrap_or_default(), "volume"));
+        let mut root = Properties::parse(&self.take("rootfs").unwrap_or_default(), "volume");
+        let mut bytes = take_size(&mut root);
         for number in 0..=u8::MAX {
             let key = format!("mp{number}");
             let Some(text) = self.take(&key) else { continue };
             let mut volume = Properties::parse(&text, "volume");
             let source = volume.take_volume();
             let path = printable(volume.take("mp").unwrap_or_default());
+            let is_read_only = volume.take_flag("ro") == Some(true);
             let difference = if source.starts_with('/') {
-                let access = if volume.take_flag("ro") == Some(true) { ":ro" } else { "" };
+                let access = if is_read_only { ":ro" } else { "" };
                 let mut mount = format!("{}:{path}{access}", printable(source));
                 if !mount.chars().all(|c| c.is_alphanumeric() || "/:._-".contains(c)) {
                     mount = shell_quote(&mount);
@@ -219,16 +218,13 @@ impl Translation<'_> {
                 Difference::visible(&key, &text, effect)
             } else if volume.take_flag("backup") == Some(true) {
                 bytes = bytes.saturating_add(take_size(&mut volume));
-                if volume.take_flag("ro") == Some(true) {
+                if is_read_only {
                     let effect =
                         "its files become part of the container's one disk, which is writable";
                     Difference::visible(&key, &text, effect)
                 } else {
-                    Difference::minor(
-                        &key,
-                        &text,
-                        "its files become part of the container's one disk",
-                    )
+                    let effect = "its files become part of the container's one disk";
+                    Difference::minor(&key, &text, effect)
                 }
             } else {
                 let effect =
@@ -253,8 +249,10 @@ impl Translation<'_> {
             fail!(Invalid, "a container can have at most {NICS_MAX} network cards");
         }
         let interface = card.take("name").unwrap_or_else(|| format!("eth{index}"));
-        let mac = source.mac.clone().filter(|_| !options.new_macs);
-        let mac = mac.unwrap_or_else(|| self.draft.new_mac());
+        let mac = match &source.mac {
+            Some(mac) if !options.new_macs => mac.clone(),
+            _ => self.draft.new_mac(),
+        };
         let connection = NicOptions {
             network: mapping.to.clone(),
             tag: mapping.tag.or(source.tag).filter(|tag| *tag != 0),
@@ -325,5 +323,3 @@ fn take_size(volume: &mut Properties) -> u64 {
     let size = volume.take_with("size", |text| ByteSize::parse_disk(text).ok());
     size.filter(|size| size.0 > 0).unwrap_or(DEFAULT_DISK).0
 }
-
-const NOT_IMPORTED: &str = "peerage has no such setting for containers, so it is left out";

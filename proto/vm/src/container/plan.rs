@@ -6,16 +6,15 @@
 use std::mem::take;
 
 use peerage_guest::vm::container::{DEFAULT_DISK, DEFAULT_MEMORY, HostMount};
-use peerage_guest::vm::mac::{is_usable_prefix, random_mac};
+use peerage_guest::vm::mac::random_mac;
 use peerage_guest::vm::{
     ByteSize, CloudInitOptions, NicOptions, Startup, VmId, VmName, VmOptions, printable,
 };
-use peerage_inventory::mac as normalize_mac;
 
 use super::spec::{Card, ContainerSpec, Location, RootDisk};
 use super::unsupported::refuse_rest;
 use crate::cloud_init::CloudInit;
-use crate::hardware::nic::check_tag;
+use crate::hardware::nic::{check_tag, parse_unicast_mac};
 use crate::host::capabilities::Limits;
 use crate::plan::Bridge;
 use crate::spec::NICS_MAX;
@@ -243,14 +242,7 @@ impl<'h> Draft<'h> {
         card.tag = rest.tag.take();
         let text = rest.mac.take().unwrap_or(card.mac);
         refuse_rest(&rest)?;
-        card.mac = match normalize_mac(&text) {
-            Some(mac) if is_usable_prefix(&mac) => mac,
-            _ => fail_at!(
-                "mac",
-                Invalid,
-                "{text:?} is not a unicast MAC address, such as 52:54:00:12:34:56"
-            ),
-        };
+        card.mac = parse_unicast_mac(&text)?;
 
         let is_taken = self.spec.cards.iter().any(|other| {
             other.index == card.index || other.interface == card.interface || other.mac == card.mac
@@ -265,7 +257,7 @@ impl<'h> Draft<'h> {
 
     /// Returns the next of the host's unused MAC addresses, or else a random one.
     pub(super) fn new_mac(&self) -> String {
-        for mac in self.host.unused_macs().iter() {
+        for mac in self.host.unused_macs() {
             if self.spec.cards.iter().all(|card| card.mac != *mac) {
                 return mac.clone();
             }

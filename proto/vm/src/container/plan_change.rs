@@ -1,4 +1,7 @@
 //! Plans a change of a container, and its rollback to a snapshot.
+//!
+//! Each step takes the options that it applies out of `rest`. Whatever remains is only for VMs, and
+//! is refused.
 
 use std::mem::take;
 
@@ -68,7 +71,7 @@ pub fn plan_rollback(
     draft.spec.cards.clear();
     draft.spec.mounts.clear();
     draft.spec.nesting = false;
-    draft.inherit_resources(saved)?;
+    draft.inherit_resources(saved.memory, saved.cores)?;
     draft.inherit_cards(saved, None, NewMacs::No)?;
     draft.inherit_host_access(saved, Some(current));
     draft.spec.settings = saved.settings.with_login_of(&current.settings);
@@ -137,9 +140,8 @@ fn change_cards(draft: &mut Draft<'_>, rest: &mut VmChanges) -> Result<()> {
         && draft.spec.settings.has_fixed_address()
         && old.is_some_and(|old| old != new)
     {
-        draft
-            .warnings
-            .push(format!("the fixed address moves to {new}, which is now the first card"));
+        let warning = format!("the fixed address moves to {new}, which is now the first card");
+        draft.warnings.push(warning);
     }
     Ok(())
 }

@@ -2,7 +2,9 @@
 //! migration. The other spec is not trusted, so the new one is built from it step by step.
 
 use peerage_guest::vm::import::NO_NETWORK;
-use peerage_guest::vm::{CloneOptions, NicOptions, RestoreOptions, VmId, VmName, printable};
+use peerage_guest::vm::{
+    ByteSize, CloneOptions, NicOptions, RestoreOptions, VmId, VmName, printable,
+};
 
 use super::plan::{ContainerHost, Draft, Plan, take_settings};
 use super::spec::{Card, ContainerSpec};
@@ -70,12 +72,12 @@ pub fn plan_restore(
     if current.is_some() && options.name.is_some() {
         fail_at!("name", Invalid, "a container that is restored in place keeps its name");
     }
-    let template = current.unwrap_or(saved);
+    let defaults = current.unwrap_or(saved);
     let name = match &options.name {
         Some(name) => name.clone(),
-        None => parse_name(&template.name)?,
+        None => parse_name(&defaults.name)?,
     };
-    let storage = options.storage.as_ref().unwrap_or(&template.root.storage);
+    let storage = options.storage.as_ref().unwrap_or(&defaults.root.storage);
     let id = match current {
         Some(current) => current.id.clone(),
         None => VmId::for_container(host.random()),
@@ -149,50 +151,53 @@ pub(super) fn parse_name(name: &str) -> Result<VmName> {
 }
 
 impl<'h> Draft<'h> {
-    /// Begins with the disk, the resources and the settings of `other`.
+    /// Begins with the disk, the resources and the settings of `source`.
     fn copy_of(
         host: &'h dyn ContainerHost,
-        other: &ContainerSpec,
+        source: &ContainerSpec,
         id: VmId,
         name: &VmName,
         storage: &str,
     ) -> Result<Self> {
-        let mut draft = Self::new(host, id, name, storage, other.root.size)?;
-        draft.inherit_resources(other)?;
-        draft.spec.notes = normalize_notes(other.notes.as_deref().unwrap_or_default())?;
-        draft.spec.image = other.image.as_ref().map(printable);
-        draft.spec.settings = other.settings.clone();
-        draft.spec.has_high_ids = other.has_high_ids;
+        let mut draft = Self::new(host, id, name, storage, source.root.size)?;
+        draft.inherit_resources(source.memory, source.cores)?;
+        draft.spec.notes = normalize_notes(source.notes.as_deref().unwrap_or_default())?;
+        draft.spec.image = source.image.as_ref().map(printable);
+        draft.spec.settings = source.settings.clone();
+        draft.spec.has_high_ids = source.has_high_ids;
         Ok(draft)
     }
 
-    /// Takes the memory and the cores of `other`. Both are only limits, so a smaller host lowers
-    /// them.
-    pub(super) fn inherit_resources(&mut self, other: &ContainerSpec) -> Result<()> {
+    /// Takes a source's memory and cores. Both are only limits, so a smaller host lowers them.
+    pub(super) fn inherit_resources(
+        &mut self,
+        source_memory: ByteSize,
+        source_cores: u32,
+    ) -> Result<()> {
         let limits = self.host.limits();
-        self.set_memory(other.memory.min(limits.memory))?;
-        self.set_cores(other.cores.min(limits.cores))?;
+        self.set_memory(source_memory.min(limits.memory))?;
+        self.set_cores(source_cores.min(limits.cores))?;
         let ContainerSpec { memory, cores, .. } = self.spec;
-        if memory != other.memory {
+        if memory != source_memory {
             self.warnings.push(format!("its memory is lowered to {memory}, the limit of the node"));
         }
-        if cores != other.cores {
+        if cores != source_cores {
             self.warnings.push(format!("its cores are lowered to {cores}, the limit of the node"));
         }
         Ok(())
     }
 
-    /// Adds the cards of `other`, on their networks or on `network`.
+    /// Adds the cards of `source`, on their networks or on `network`.
     pub(super) fn inherit_cards(
         &mut self,
-        other: &ContainerSpec,
+        source: &ContainerSpec,
         network: Option<&str>,
         new_macs: NewMacs,
     ) -> Result<()> {
         if network == Some(NO_NETWORK) {
             return Ok(());
         }
-        for card in &other.cards {
+        for card in &source.cards {
             let options = NicOptions {
                 network: network.unwrap_or(&card.network).to_owned(),
                 tag: card.tag.filter(|_| network.is_none()),
@@ -217,19 +222,19 @@ impl<'h> Draft<'h> {
         }
     }
 
-    /// Takes the nesting and the directories of `other`, as far as they are allowed, and warns of
+    /// Takes the nesting and the directories of `source`, as far as they are allowed, and warns of
     /// the rest. A directory that `current` has needs no privilege.
     pub(super) fn inherit_host_access(
         &mut self,
-        other: &ContainerSpec,
+        source: &ContainerSpec,
         current: Option<&ContainerSpec>,
     ) {
-        if other.nesting
+        if source.nesting
             && let Err(why) = self.enable_nesting()
         {
             self.warnings.push(format!("nesting is turned off: {why}"));
         }
-        for mount in &other.mounts {
+        for mount in &source.mounts {
             let added = if current.is_some_and(|current| current.mounts.contains(mount)) {
                 self.add_permitted_mount(mount)
             } else {

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use peerage_guest::vm::hardware::CacheMode;
 use peerage_guest::vm::{VmError, VmErrorKind};
 
-use crate::domain::{Domain, Drive};
+use crate::domain::Domain;
 use crate::host::mounts::{LockRecovery, Mount};
 use crate::spec::{Disk, RbdImage, StorageDir, VmSpec, Volume};
 use crate::{Result, fail};
@@ -134,9 +134,11 @@ fn lease_storage_id(disk: &Disk) -> Option<String> {
 /// # Errors
 /// It has a device of the host, another disk, or a disk without direct I/O.
 pub fn check_domain(spec: &VmSpec, domain: &Domain) -> Result<()> {
-    let is_known =
-        |drive: &Drive| spec.disk_with_source(&drive.path).is_some() && drive.is_direct();
-    if !domain.devices.is_empty() || !domain.disks.iter().all(is_known) {
+    let are_disks_known = domain
+        .disks
+        .iter()
+        .all(|drive| spec.disk_with_source(&drive.path).is_some() && drive.is_direct());
+    if !domain.devices.is_empty() || !are_disks_known {
         fail!(
             Refused,
             "{name} cannot have failover with a device or a disk that differs from its settings: \

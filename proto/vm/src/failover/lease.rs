@@ -111,6 +111,7 @@ impl LeaseView {
             Protection::Disarmed | Protection::Armed => {}
         }
 
+        // The lease comes before the claim, which stores its version.
         if let Some(step) = self.next_step_to_lease() {
             return step;
         }
@@ -122,6 +123,11 @@ impl LeaseView {
             return LeaseStep::Done;
         }
         LeaseStep::Write(record.claimed(&self.host, self.lease_version))
+    }
+
+    /// Returns whether this host has the lease or its guard, which a release must give up.
+    pub(super) fn is_holding(&self) -> bool {
+        self.is_guarded || self.lease_version.is_some()
     }
 
     fn is_being_fenced(&self) -> bool {
@@ -147,12 +153,11 @@ impl LeaseView {
     /// Returns the next step by which this host gives the lease up. `has_writers` says whether a
     /// process of this host may write to the VM's disks, or is starting the VM.
     pub fn next_release_step(&self, has_writers: bool) -> LeaseStep {
-        let is_holding = self.is_guarded || self.lease_version.is_some();
         let is_armed = self.record.protection == Protection::Armed;
         if is_armed && self.is_being_fenced() {
             return LeaseStep::Wait(WaitReason::Fencing);
         }
-        if is_armed && is_holding && has_writers {
+        if is_armed && self.is_holding() && has_writers {
             return LeaseStep::Wait(WaitReason::Writers);
         }
         // The guard would kill a disarmed VM that it sees without a lease, so it goes first.

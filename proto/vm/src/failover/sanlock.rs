@@ -71,6 +71,7 @@ impl DaemonStatus {
         };
 
         let mut lockspaces = BTreeMap::new();
+        // An `s` line is a lockspace, and an `r` line a lease in one of them.
         for entry in &entries {
             let ["s", argument, ..] = entry.words[..] else { continue };
             let (name, _) = argument.split_once(':')?;
@@ -82,9 +83,9 @@ impl DaemonStatus {
             } else {
                 LockspaceState::Live { is_pinned }
             };
-            let argument = argument.to_owned();
-            lockspaces
-                .insert(name.to_owned(), LockspaceStatus { argument, state, leases: [].into() });
+            let status =
+                LockspaceStatus { argument: argument.to_owned(), state, leases: [].into() };
+            lockspaces.insert(name.to_owned(), status);
         }
         for entry in &entries {
             let ["r", resource, ..] = entry.words[..] else { continue };

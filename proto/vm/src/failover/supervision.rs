@@ -113,7 +113,10 @@ impl VmView {
             return match self.local {
                 LocalCopy::Protected(_) if self.migration.is_none() => Intent::Enroll,
                 LocalCopy::Protected(_) if !is_owner && !is_migrating => {
-                    self.input_for_lost_migration().map_or(Intent::Idle, Intent::Settle)
+                    match self.input_for_lost_migration() {
+                        Some(input) => Intent::Settle(input),
+                        None => Intent::Idle,
+                    }
                 }
                 _ => self.release_if_holding(),
             };
@@ -123,7 +126,7 @@ impl VmView {
             (true, false) => self.intent_of_owner(),
             (false, true) if self.should_stand_by() => Intent::Standby,
             (false, true) => Intent::Idle,
-            (false, false) => self.intent_of_other(),
+            (false, false) => self.intent_of_non_owner(),
         }
     }
 
@@ -145,11 +148,12 @@ impl VmView {
         if !self.lease.may_write() {
             return Intent::Pursue(Goal::Keep);
         }
+        // The record names this host, so an unfinished migration must end with the VM here.
         match self.migration.map(|migration| migration.phase) {
             Some(MigrationPhase::Ready) => {
                 return Intent::Settle(HandoverInput::Peer(Some(MigrationPhase::Released)));
             }
-            // The same holds for a takeover that had yet to discard the source's copy.
+            // A takeover was interrupted before it had discarded the source's copy.
             Some(MigrationPhase::Released) if is_armed => return Intent::TakeOver,
             Some(_) => return Intent::Idle,
             None => {}
@@ -157,7 +161,7 @@ impl VmView {
 
         if record.vm != *summary || record.owner != self.lease.host {
             Intent::Refresh
-        } else if !is_armed && !self.wants_leases && self.is_holding() {
+        } else if !is_armed && !self.wants_leases && self.lease.is_holding() {
             Intent::Release
         } else if record.wanted == WantedState::Running && !self.is_running {
             Intent::Start
@@ -168,11 +172,11 @@ impl VmView {
         }
     }
 
-    fn intent_of_other(&self) -> Intent {
+    fn intent_of_non_owner(&self) -> Intent {
         if let Some(input) = self.input_for_lost_migration() {
             return Intent::Settle(input);
         }
-        if self.is_holding() {
+        if self.lease.is_holding() {
             return Intent::Release;
         }
         if !self.should_stand_by() {
@@ -195,7 +199,7 @@ impl VmView {
                 Some(HandoverInput::Operator(Resolution::Discard))
             }
             // If this host has the lease, its takeover was interrupted before the discard.
-            MigrationPhase::Ready if !is_peer_owner || self.is_holding() => {
+            MigrationPhase::Ready if !is_peer_owner || self.lease.is_holding() => {
                 Some(HandoverInput::Operator(Resolution::Discard))
             }
             // This only ends the journal. The check of the owner record then gives the VM up.
@@ -204,14 +208,11 @@ impl VmView {
         }
     }
 
-    fn is_holding(&self) -> bool {
-        self.lease.is_guarded || self.lease.lease_version.is_some()
-    }
-
     fn release_if_holding(&self) -> Intent {
-        if self.is_holding() { Intent::Release } else { Intent::Idle }
+        if self.lease.is_holding() { Intent::Release } else { Intent::Idle }
     }
 
+    /// Returns whether the owner has been silent for so long that this host prepares a takeover.
     fn should_stand_by(&self) -> bool {
         let record = &self.lease.record;
         let Some(rank) = self.rank else { return false };

@@ -75,8 +75,8 @@ impl Platform {
 
     /// Returns whether each socket gets the same whole number of cores.
     pub(super) fn has_valid_topology(&self) -> bool {
-        let group = self.settings.sockets.saturating_mul(self.settings.threads);
-        group > 0 && self.cores.is_multiple_of(group)
+        let vcpu_multiple = self.settings.sockets.saturating_mul(self.settings.threads);
+        vcpu_multiple > 0 && self.cores.is_multiple_of(vcpu_multiple)
     }
 }
 
@@ -98,11 +98,10 @@ pub(super) fn parse_cpu(root: Node<'_, '_>) -> (CpuModel, CpuFlags) {
         Some("host-model") => return (CpuModel::HostModel, flags),
         _ => value(root, "cpu/model").unwrap_or(LEVEL_BASE_MODEL),
     };
+    let mut levels = CpuLevel::ALL.into_iter();
+    let highest = levels.rfind(|level| level.flags().all(|flag| flags.get(flag) == Some(true)));
     if name == LEVEL_BASE_MODEL
-        && let Some(level) = CpuLevel::ALL
-            .into_iter()
-            .rev()
-            .find(|level| level.flags().all(|flag| flags.get(flag) == Some(true)))
+        && let Some(level) = highest
     {
         flags.retain(|flag, _| level.flags().all(|of_level| of_level != flag));
         return (CpuModel::Level(level), flags);

@@ -11,7 +11,7 @@ use crate::rbd;
 use crate::render::{CD_ALIAS_PREFIX, medium_xml};
 use crate::settings::DiskSettings;
 use crate::spec::{Chain, Disk, DrivePort, FileRef, PciAddress, VmSpec};
-use crate::xml::{find, number, text, value};
+use crate::xml::{find, parse_at, text, value};
 
 /// The state of a block copy, in which QEMU mirrors a disk to another volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -135,19 +135,17 @@ impl Drive {
             target,
             bus,
             address: parse_pci_address(node),
-            boot_order: number(node, "boot@order"),
+            boot_order: parse_at(node, "boot@order"),
             cd_index: alias.strip_prefix(CD_ALIAS_PREFIX).and_then(|index| index.parse().ok()),
             settings: DiskSettings {
                 port,
                 serial: text(node, "serial"),
-                cache: number(node, "driver@cache"),
+                cache: parse_at(node, "driver@cache"),
                 discard: value(node, "driver@discard") == Some("unmap"),
                 ssd: value(node, "target@rotation_rate") == Some("1"),
                 backup: true,
             },
-            mirror: find(node, "mirror", "job", "copy").map(|mirror| {
-                if mirror.attribute("ready") == Some("yes") { Mirror::Ready } else { Mirror::Busy }
-            }),
+            mirror: find(node, "mirror", "job", "copy").map(parse_mirror),
             drive_address: address,
             emulated_scsi: node.parent().and_then(parse_emulated_scsi),
         }
@@ -244,6 +242,10 @@ pub(crate) fn parse_emulated_scsi(devices: Node<'_, '_>) -> Option<ScsiControlle
     EMULATED_SCSI.iter().find(|(_, name)| *name == model).map(|(controller, _)| *controller)
 }
 
+fn parse_mirror(node: Node<'_, '_>) -> Mirror {
+    if node.attribute("ready") == Some("yes") { Mirror::Ready } else { Mirror::Busy }
+}
+
 fn parse_base(node: Node<'_, '_>) -> Option<(String, ImageFormat)> {
     let format = match value(node, "format@type")? {
         "qcow2" => ImageFormat::Qcow2,
@@ -258,10 +260,10 @@ fn parse_drive_address(node: Node<'_, '_>) -> Option<DriveAddress> {
         return None;
     }
     Some(DriveAddress {
-        controller: number(node, "address@controller").unwrap_or(0),
-        channel: number(node, "address@bus").unwrap_or(0),
-        target: number(node, "address@target").unwrap_or(0),
-        unit: number(node, "address@unit").unwrap_or(0),
+        controller: parse_at(node, "address@controller").unwrap_or(0),
+        channel: parse_at(node, "address@bus").unwrap_or(0),
+        target: parse_at(node, "address@target").unwrap_or(0),
+        unit: parse_at(node, "address@unit").unwrap_or(0),
     })
 }
 

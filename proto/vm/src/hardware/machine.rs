@@ -30,7 +30,7 @@ pub(crate) const USB_REDIRECTIONS_MAX: u8 = 4;
 pub(crate) const MEMORY_MIN: ByteSize = ByteSize::mib(32);
 
 /// A setting that a host cannot provide.
-pub(crate) struct Unsupported {
+pub(crate) struct UnsupportedSetting {
     pub(crate) item: HardwareItem,
     pub(crate) value: String,
 }
@@ -48,7 +48,8 @@ impl Platform {
         self.revision = NEWEST_REVISION;
         if self.os == OsType::Windows {
             let mut hyperv = self.hyperv();
-            let offered = FULL_HYPERV.iter().filter(|&&one| capabilities.has_enlightenment(one));
+            let offered =
+                FULL_HYPERV.iter().filter(|&&feature| capabilities.has_enlightenment(feature));
             hyperv.enlightenments.extend(offered);
             remove_incomplete(&mut hyperv);
             self.settings.hyperv = Some(hyperv);
@@ -167,6 +168,7 @@ impl Platform {
     /// Returns all settings as users see them.
     pub(crate) fn to_settings(&self) -> HardwareSettings {
         let settings = self.settings.clone();
+        let generation_id = settings.generation_id.map_or(GenerationId::None, GenerationId::Fixed);
         HardwareSettings {
             machine: Some(self.machine.clone()),
             kvm: Some(self.kvm),
@@ -192,9 +194,7 @@ impl Platform {
             hpet: Some(settings.hpet),
             watchdog: Some(settings.watchdog),
             smbios: Some(settings.smbios),
-            generation_id: Some(
-                settings.generation_id.map_or(GenerationId::None, GenerationId::Fixed),
-            ),
+            generation_id: Some(generation_id),
             pci_controllers: Some(settings.pci_controllers),
             pci_addresses: Some(settings.pci_addresses),
         }
@@ -245,7 +245,7 @@ impl Platform {
         let enlightenments = self.hyperv().enlightenments;
         for enlightenment in &enlightenments {
             let mut requirements = enlightenment.requirements().iter();
-            if let Some(missing) = requirements.find(|one| !enlightenments.contains(one)) {
+            if let Some(missing) = requirements.find(|feature| !enlightenments.contains(feature)) {
                 fail_at!("hyperv", Invalid, "Hyper-V's {enlightenment} also needs {missing}");
             }
         }
@@ -311,7 +311,10 @@ impl Platform {
     }
 
     /// Removes the settings that a host cannot provide, and returns them.
-    pub(crate) fn remove_unsupported(&mut self, capabilities: &Capabilities) -> Vec<Unsupported> {
+    pub(crate) fn remove_unsupported(
+        &mut self,
+        capabilities: &Capabilities,
+    ) -> Vec<UnsupportedSetting> {
         let mut removed = Vec::new();
         let settings = &mut self.settings;
 
@@ -319,7 +322,7 @@ impl Platform {
         missing_flags.retain(|name, is_on| is_on && capabilities.processor.lacks(name));
         if !missing_flags.is_empty() {
             let value = missing_flags.to_string();
-            removed.push(Unsupported { item: HardwareItem::CpuFlags, value });
+            removed.push(UnsupportedSetting { item: HardwareItem::CpuFlags, value });
             settings.cpu_flags.retain(|name, is_on| !is_on || !capabilities.processor.lacks(name));
         }
 
@@ -328,24 +331,24 @@ impl Platform {
         {
             let mut missing = HyperV::default();
             missing.enlightenments.clone_from(&hyperv.enlightenments);
-            missing.enlightenments.retain(|&one| !capabilities.has_enlightenment(one));
+            missing.enlightenments.retain(|&feature| !capabilities.has_enlightenment(feature));
             if !missing.enlightenments.is_empty() {
-                removed
-                    .push(Unsupported { item: HardwareItem::Hyperv, value: missing.to_string() });
-                hyperv.enlightenments.retain(|one| !missing.enlightenments.contains(one));
+                let value = missing.to_string();
+                removed.push(UnsupportedSetting { item: HardwareItem::Hyperv, value });
+                hyperv.enlightenments.retain(|feature| !missing.enlightenments.contains(feature));
                 remove_incomplete(hyperv);
             }
         }
 
         if settings.spice && !capabilities.spice {
-            removed.push(Unsupported { item: HardwareItem::Spice, value: true.to_string() });
+            removed.push(UnsupportedSetting { item: HardwareItem::Spice, value: true.to_string() });
             settings.spice = false;
             settings.spice_port = None;
             settings.usb_redirection = 0;
         }
         if !capabilities.has_display(settings.display) {
             let value = settings.display.to_string();
-            removed.push(Unsupported { item: HardwareItem::Display, value });
+            removed.push(UnsupportedSetting { item: HardwareItem::Display, value });
             settings.display = DisplayModel::Vga;
         }
         removed
@@ -356,7 +359,7 @@ impl Platform {
 fn remove_incomplete(hyperv: &mut HyperV) {
     for enlightenment in Enlightenment::ALL {
         let requirements = enlightenment.requirements();
-        if !requirements.iter().all(|one| hyperv.enlightenments.contains(one)) {
+        if !requirements.iter().all(|feature| hyperv.enlightenments.contains(feature)) {
             hyperv.enlightenments.remove(enlightenment);
         }
     }

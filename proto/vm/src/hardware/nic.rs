@@ -12,7 +12,7 @@ use crate::models::NicModel;
 use crate::paths::is_plain_path;
 use crate::render::VLAN_MARK;
 use crate::spec::{Nic, PciAddress};
-use crate::xml::{number, text, value};
+use crate::xml::{parse_at, text, value};
 use crate::{Result, fail_at};
 
 impl Nic {
@@ -53,15 +53,7 @@ impl Nic {
             self.address = Some(address.0);
         }
 
-        let text = mac.as_ref().unwrap_or(&self.mac);
-        self.mac = match normalize_mac(text) {
-            Some(mac) if is_usable_prefix(&mac) => mac,
-            _ => fail_at!(
-                "mac",
-                Invalid,
-                "{text:?} is not a unicast MAC address, such as 52:54:00:12:34:56"
-            ),
-        };
+        self.mac = parse_unicast_mac(mac.as_ref().unwrap_or(&self.mac))?;
         Ok(())
     }
 
@@ -89,10 +81,10 @@ impl Nic {
             network: libvirt_network.or(bridge).unwrap_or_default(),
             tag,
             mac: text(node, "mac@address").unwrap_or_default(),
-            mtu: number(node, "mtu@size"),
+            mtu: parse_at(node, "mtu@size"),
             model: value(node, "model@type").unwrap_or_default().into(),
             address: parse_pci_address(node),
-            queues: number(node, "driver@queues").filter(|queues| *queues > 1),
+            queues: parse_at(node, "driver@queues").filter(|queues| *queues > 1),
         }
     }
 
@@ -111,6 +103,18 @@ impl Nic {
             parts.push(format!("address={}", PciLocation(address)));
         }
         parts.join(",")
+    }
+}
+
+/// Returns the normalized form of a MAC address that a card can have.
+pub(crate) fn parse_unicast_mac(text: &str) -> Result<String> {
+    match normalize_mac(text) {
+        Some(mac) if is_usable_prefix(&mac) => Ok(mac),
+        _ => fail_at!(
+            "mac",
+            Invalid,
+            "{text:?} is not a unicast MAC address, such as 52:54:00:12:34:56"
+        ),
     }
 }
 

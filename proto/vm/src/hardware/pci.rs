@@ -33,7 +33,7 @@ const CONTROLLER_SLOTS: [u8; 12] = [1, 2, 3, 4, 5, 6, 7, 0x1a, 0x1b, 0x1d, 0x1e,
 const I440FX_CHIPSET_SLOT: u8 = 1;
 
 /// A device that has an address.
-struct Placed {
+struct PlacedDevice {
     name: String,
     address: PciAddress,
     /// The field of a form that sets the address.
@@ -70,14 +70,8 @@ impl VmSpec {
         self.placed_devices().iter().all(|device| device.address[..2] != [bus, slot])
     }
 
-    pub(super) fn first_free_slot(
-        &self,
-        mut slots: impl Iterator<Item = u8>,
-    ) -> Option<PciAddress> {
-        let devices = self.placed_devices();
-        let slot =
-            slots.find(|slot| devices.iter().all(|device| device.address[..2] != [0, *slot]))?;
-        Some([0, slot, 0])
+    pub(super) fn first_free_slot(&self, slots: impl Iterator<Item = u8>) -> Option<PciAddress> {
+        slots.map(|slot| [0, slot, 0]).find(|address| self.is_slot_free(*address))
     }
 
     /// Returns the built-in devices, including the controllers of detached disks.
@@ -93,12 +87,8 @@ impl VmSpec {
             (BuiltInDevice::Sound, settings.sound != SoundModel::None),
             (BuiltInDevice::CloudInit, self.cloud_init.is_some()),
         ];
-        let mut devices = Vec::new();
-        for (device, is_present) in optional {
-            if is_present {
-                devices.push(device);
-            }
-        }
+        let present = optional.into_iter().filter(|(_, is_present)| *is_present);
+        let mut devices: Vec<_> = present.map(|(device, _)| device).collect();
 
         let scsi_count = self.controller_count(&DiskBus::Scsi, &self.disks);
         devices.extend((0..scsi_count).map(BuiltInDevice::Scsi));
@@ -164,11 +154,11 @@ impl VmSpec {
         bus == 0 && function == 0 && SLOTS.contains(&slot)
     }
 
-    fn placed_devices(&self) -> Vec<Placed> {
+    fn placed_devices(&self) -> Vec<PlacedDevice> {
         let settings = &self.platform.settings;
         let mut devices = Vec::new();
         let mut add = |name: String, address: Option<PciAddress>, field| {
-            devices.extend(address.map(|address| Placed { name, address, field }));
+            devices.extend(address.map(|address| PlacedDevice { name, address, field }));
         };
         for (controller, bus) in settings.pci_controllers.0.iter().zip(1..) {
             add(format!("pci{bus}"), Some(controller.address.0), "pci_controllers");
@@ -203,10 +193,10 @@ impl VmSpec {
         if self.cloud_init.is_some() && !self.platform.settings.pci_addresses.0.contains_key(&seed)
         {
             let name = seed.to_string();
-            devices.insert(0, Placed { name, address: SEED_ADDRESS, field: "pci_addresses" });
+            devices.insert(0, PlacedDevice { name, address: SEED_ADDRESS, field: "pci_addresses" });
         }
         for (position, device) in devices.iter().enumerate() {
-            let Placed { name, address, field } = device;
+            let PlacedDevice { name, address, field } = device;
             let location = PciLocation(*address);
             if let Some(other) = devices[..position].iter().find(|other| other.address == *address)
             {
@@ -246,22 +236,24 @@ impl VmSpec {
     }
 
     /// Checks that the bus of a device exists, and has its slot.
-    fn check_slot(&self, Placed { name, address, field }: &Placed) -> Result<()> {
+    fn check_slot(&self, PlacedDevice { name, address, field }: &PlacedDevice) -> Result<()> {
         use PciControllerModel::{
             PciBridge, PcieRootPort, PcieSwitchDownstreamPort, PcieToPciBridge,
         };
         let [bus, slot, _] = *address;
         let location = PciLocation(*address);
         let controllers = &self.platform.settings.pci_controllers.0;
-        let is_valid = match usize::from(bus).checked_sub(1).map(|index| controllers.get(index)) {
-            None => !self.is_chipset_slot(bus, slot),
-            Some(Some(controller)) => match controller.model {
+        let is_valid = if bus == 0 {
+            !self.is_chipset_slot(bus, slot)
+        } else if let Some(controller) = self.platform.controller_of_bus(bus) {
+            match controller.model {
                 PcieRootPort | PcieSwitchDownstreamPort => slot == 0,
                 PciBridge | PcieToPciBridge => slot != 0,
                 _ => true,
-            },
+            }
+        } else {
             // Without a list, libvirt adds root ports to q35, and bridges to i440fx.
-            Some(None) => controllers.is_empty() && (slot == 0) == self.platform.is_q35(),
+            controllers.is_empty() && (slot == 0) == self.platform.is_q35()
         };
         if !is_valid {
             fail_at!(

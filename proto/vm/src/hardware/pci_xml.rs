@@ -7,22 +7,13 @@ use roxmltree::Node;
 
 use crate::render::SEED_ALIAS;
 use crate::spec::PciAddress;
-use crate::xml::{number, select, value};
+use crate::xml::{hex, parse_at, select, value};
 
 /// The slot of q35's own SATA controller, which cannot move.
 pub(super) const Q35_CHIPSET_SLOT: u8 = 0x1f;
 
 pub(crate) fn parse_pci_address(node: Node<'_, '_>) -> Option<PciAddress> {
-    Some([
-        hex_byte(node, "address@bus")?,
-        hex_byte(node, "address@slot")?,
-        hex_byte(node, "address@function")?,
-    ])
-}
-
-fn hex_byte(node: Node<'_, '_>, path: &str) -> Option<u8> {
-    let digits = value(node, path)?.strip_prefix("0x")?;
-    u8::from_str_radix(digits, 16).ok()
+    Some([hex(node, "address@bus")?, hex(node, "address@slot")?, hex(node, "address@function")?])
 }
 
 /// Reads the controllers of bus 1, 2 and so on, up to the first that a spec cannot express.
@@ -32,7 +23,7 @@ pub(super) fn parse_controllers(root: Node<'_, '_>) -> PciControllers {
 
     let mut controllers = Vec::new();
     for index in 1..=u8::MAX {
-        let node = nodes.iter().find(|node| number(**node, "@index") == Some(index));
+        let node = nodes.iter().find(|node| parse_at(**node, "@index") == Some(index));
         let Some(controller) = node.copied().and_then(parse_controller) else { break };
         controllers.push(controller);
     }
@@ -41,7 +32,7 @@ pub(super) fn parse_controllers(root: Node<'_, '_>) -> PciControllers {
 
 fn parse_controller(node: Node<'_, '_>) -> Option<PciController> {
     let address = PciLocation(parse_pci_address(node)?);
-    Some(PciController { model: number(node, "@model")?, address })
+    Some(PciController { model: parse_at(node, "@model")?, address })
 }
 
 pub(super) fn parse_built_in_addresses(root: Node<'_, '_>) -> PciAddresses {
@@ -61,7 +52,9 @@ pub(super) fn parse_built_in_addresses(root: Node<'_, '_>) -> PciAddresses {
 /// Returns which built-in device an element is. Of the four functions of ICH9's USB controller, the
 /// first stands for all. That of PIIX3 is part of the chipset, and any other model is replaced.
 fn identify_device(node: Node<'_, '_>) -> Option<BuiltInDevice> {
-    let index = number(node, "@index").unwrap_or(0);
+    let index = parse_at(node, "@index").unwrap_or(0);
+    let is_movable_usb =
+        matches!(node.attribute("model"), Some("qemu-xhci" | "nec-xhci" | "ich9-uhci1"));
     Some(match (node.tag_name().name(), node.attribute("type")) {
         ("video", _) => BuiltInDevice::Display,
         ("memballoon", _) => BuiltInDevice::Balloon,
@@ -69,15 +62,7 @@ fn identify_device(node: Node<'_, '_>) -> Option<BuiltInDevice> {
         ("watchdog", _) => BuiltInDevice::Watchdog,
         ("sound", _) => BuiltInDevice::Sound,
         ("disk", _) if value(node, "alias@name") == Some(SEED_ALIAS) => BuiltInDevice::CloudInit,
-        ("controller", Some("usb"))
-            if index == 0
-                && matches!(
-                    node.attribute("model"),
-                    Some("qemu-xhci" | "nec-xhci" | "ich9-uhci1")
-                ) =>
-        {
-            BuiltInDevice::Usb
-        }
+        ("controller", Some("usb")) if index == 0 && is_movable_usb => BuiltInDevice::Usb,
         ("controller", Some("virtio-serial")) => BuiltInDevice::Serial,
         ("controller", Some("scsi")) => BuiltInDevice::Scsi(index),
         ("controller", Some("sata")) => BuiltInDevice::Sata(index),

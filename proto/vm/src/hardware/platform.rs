@@ -9,7 +9,7 @@ use peerage_guest::vm::hardware::{
 use peerage_guest::vm::{ByteSize, Firmware, HardwareItem, OsType, VmChanges, VmOptions};
 
 use super::cpu::default_cpu;
-use super::machine::{MEMORY_MIN, Unsupported};
+use super::machine::{MEMORY_MIN, UnsupportedSetting};
 use crate::host::capabilities::{Capabilities, Limits};
 use crate::models::CpuModel;
 use crate::settings::MachineSettings;
@@ -76,8 +76,9 @@ impl Platform {
 
         // By default, each socket gets at least one core.
         let requested = &options.hardware;
-        let group = requested.sockets.unwrap_or(1).saturating_mul(requested.threads.unwrap_or(1));
-        let default_cores = preset.cores.min(limits.cores).next_multiple_of(group.max(1));
+        let vcpu_multiple =
+            requested.sockets.unwrap_or(1).saturating_mul(requested.threads.unwrap_or(1));
+        let default_cores = preset.cores.min(limits.cores).next_multiple_of(vcpu_multiple.max(1));
         let changes = VmChanges {
             memory: Some(options.memory.unwrap_or(platform.memory)),
             cores: Some(options.cores.unwrap_or(default_cores)),
@@ -142,7 +143,7 @@ impl Platform {
         requested: &HardwareSettings,
         capabilities: &Capabilities,
     ) -> Result<()> {
-        for Unsupported { item, value } in self.clone().remove_unsupported(capabilities) {
+        for UnsupportedSetting { item, value } in self.clone().remove_unsupported(capabilities) {
             match item {
                 HardwareItem::CpuFlags if requested.cpu_flags.is_some() => fail_at!(
                     "cpu_flags",
@@ -218,29 +219,31 @@ impl Platform {
             self.set_machine(chipset, capabilities)?;
         }
 
-        let mut warnings = self.replacement_warnings(saved);
-        for Unsupported { item, value } in self.remove_unsupported(capabilities) {
+        let mut warnings = self.replacement_warnings(&saved);
+        for UnsupportedSetting { item, value } in self.remove_unsupported(capabilities) {
             warnings.push(format!("this node cannot provide {item}={value}, so the VM loses that"));
         }
         Ok(warnings)
     }
 
+    /// Returns the items that a host may have to reduce or replace, as text.
+    fn describe_resources(&self) -> [(HardwareItem, String); 6] {
+        [
+            (HardwareItem::Memory, self.memory.aligned().to_string()),
+            (HardwareItem::Cores, self.cores.to_string()),
+            (HardwareItem::Sockets, self.settings.sockets.to_string()),
+            (HardwareItem::Kvm, self.kvm.to_string()),
+            (HardwareItem::Cpu, self.cpu.to_string()),
+            (HardwareItem::Machine, self.machine.clone()),
+        ]
+    }
+
     /// Returns a warning for each item that differs from the platform in the backup.
-    fn replacement_warnings(&self, saved: Self) -> Vec<String> {
-        let items = [
-            (HardwareItem::Memory, saved.memory.aligned().to_string(), self.memory.to_string()),
-            (HardwareItem::Cores, saved.cores.to_string(), self.cores.to_string()),
-            (
-                HardwareItem::Sockets,
-                saved.settings.sockets.to_string(),
-                self.settings.sockets.to_string(),
-            ),
-            (HardwareItem::Kvm, saved.kvm.to_string(), self.kvm.to_string()),
-            (HardwareItem::Cpu, saved.cpu.to_string(), self.cpu.to_string()),
-            (HardwareItem::Machine, saved.machine, self.machine.clone()),
-        ];
+    fn replacement_warnings(&self, saved: &Self) -> Vec<String> {
         let mut warnings = Vec::new();
-        for (item, old, new) in items {
+        for ((item, old), (_, new)) in
+            saved.describe_resources().into_iter().zip(self.describe_resources())
+        {
             if old != new {
                 warnings.push(format!(
                     "this node cannot provide the backup's {item}={old}, so the VM gets {new}"
@@ -266,7 +269,7 @@ impl Platform {
         if self.tpm && !capabilities.tpm {
             fail!(Refused, "the target cannot emulate a TPM: install the package swtpm-tools");
         }
-        if let Some(Unsupported { item, value }) =
+        if let Some(UnsupportedSetting { item, value }) =
             self.clone().remove_unsupported(capabilities).pop()
         {
             fail!(
@@ -350,8 +353,8 @@ impl Platform {
     }
 
     fn check_firmware(&self, capabilities: &Capabilities) -> Result<()> {
-        if self.firmware != Firmware::Bios && !capabilities.uefi {
-            fail!(Refused, "this node has no UEFI firmware: install the package ovmf (edk2-ovmf)");
+        if self.firmware != Firmware::Bios {
+            capabilities.check_uefi()?;
         }
         if self.firmware == Firmware::UefiSecure && !self.is_q35() {
             fail_at!(

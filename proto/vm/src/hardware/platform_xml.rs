@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use peerage_guest::vm::hardware::{
-    ClockBase, DisplayModel, Enlightenment, FIRST_REVISION, HyperV, NEWEST_REVISION,
+    ClockBase, CpuFlags, DisplayModel, Enlightenment, FIRST_REVISION, HyperV, NEWEST_REVISION,
     SMBIOS_STRINGS, ScsiController, Smbios, SoundModel, TpmModel, WatchdogAction,
 };
 use peerage_guest::vm::{ByteSize, Firmware, HardwareItem, OsType};
@@ -18,28 +18,28 @@ use crate::models::CpuModel;
 use crate::quirks::parse_quirks;
 use crate::settings::{DEFAULT_DISPLAY_MEMORY, MachineSettings, SpicePort};
 use crate::spec::Platform;
-use crate::xml::{exists, find, number, select, text, value};
+use crate::xml::{exists, find, parse_at, select, text, value};
 
 impl Platform {
     /// Reads the platform of a `<domain>`.
     pub(crate) fn parse(root: Node<'_, '_>) -> Self {
         let loader = parse_firmware_file(root, "os/loader");
         let firmware = parse_firmware_kind(root, loader.as_ref());
-        let memory_kib: u64 = number(root, "memory").unwrap_or(0);
-        let cores = number(root, "vcpu").unwrap_or(1);
+        let memory_kib: u64 = parse_at(root, "memory").unwrap_or(0);
+        let cores = parse_at(root, "vcpu").unwrap_or(1);
         let kvm = value(root, "@type") == Some("kvm");
         let (cpu, cpu_flags) = parse_cpu(root);
 
         let mut settings = MachineSettings { cpu_flags, ..parse_settings(root, cores) };
         settings.quirks = parse_quirks(root, firmware == Firmware::Uefi);
         // Only Windows gets local time or enlightenments by default, so they identify it.
-        let is_windows = settings.clock == Some(ClockBase::Localtime)
-            || !select(root, "features/hyperv").is_empty();
+        let is_windows =
+            settings.clock == Some(ClockBase::Localtime) || exists(root, "features/hyperv");
         if !kvm {
             settings.hyperv = None;
         }
         // All else that revision 2 brings is among the settings.
-        let has_io_threads = !select(root, "iothreads").is_empty();
+        let has_io_threads = exists(root, "iothreads");
 
         let mut platform = Self {
             memory: ByteSize(memory_kib.saturating_mul(1024)),
@@ -52,7 +52,7 @@ impl Platform {
             nvram: parse_firmware_file(root, "os/nvram"),
             loader,
             nvram_template: text(root, "os/nvram@template"),
-            tpm: !select(root, "devices/tpm").is_empty(),
+            tpm: exists(root, "devices/tpm"),
             revision: if has_io_threads { NEWEST_REVISION } else { FIRST_REVISION },
             settings,
         };
@@ -64,9 +64,10 @@ impl Platform {
     /// `<domain>` still has.
     pub(crate) fn use_requested_values(&mut self, migratable: Node<'_, '_>) {
         // For host-model, libvirt 11.3 names the model that the guest runs only in the live XML.
-        let requested = parse_cpu(migratable);
-        if requested.0 != CpuModel::HostModel {
-            (self.cpu, self.settings.cpu_flags) = requested;
+        let (cpu, cpu_flags) = parse_cpu(migratable);
+        if cpu != CpuModel::HostModel {
+            self.cpu = cpu;
+            self.settings.cpu_flags = cpu_flags;
         }
         let spice = find(migratable, "devices/graphics", "type", "spice");
         self.settings.spice_port = spice.and_then(parse_spice_port);
@@ -81,6 +82,7 @@ impl Platform {
 
         let minimum = configured.settings.min_memory.filter(|_| self.settings.balloon);
         self.settings.min_memory = minimum.map(|minimum| minimum.min(self.memory));
+        // A flag that libvirt turns off by itself stays only if it was configured.
         let flags = &mut self.settings.cpu_flags;
         let kept = without_removed_flags(flags);
         flags.retain(|name, _| {
@@ -144,20 +146,24 @@ impl Platform {
             items.insert(HardwareItem::GenerationId, id.to_string());
         }
 
-        // When a VM starts, libvirt replaces host-model with a model and its differences from the
-        // host, which would look like a change.
-        let is_expanded = configured.cpu == CpuModel::HostModel
-            && matches!(self.cpu, CpuModel::Named(_))
-            && settings.cpu_flags.get("hypervisor").is_some();
-        let mut cpu = &self.cpu;
-        let mut flags = settings.cpu_flags.clone();
-        if is_expanded {
-            cpu = &configured.cpu;
-            flags.retain(|name, _| configured.settings.cpu_flags.get(name).is_some());
-        }
+        let (cpu, flags) = self.comparable_cpu(configured);
         items.insert(HardwareItem::Cpu, cpu.to_string());
         items.insert(HardwareItem::CpuFlags, without_removed_flags(&flags).to_string());
         items
+    }
+
+    /// Returns the CPU model and its flags. When a VM starts, libvirt replaces host-model with a
+    /// model and its differences from the host, which must not look like a change.
+    fn comparable_cpu(&self, configured: &Self) -> (CpuModel, CpuFlags) {
+        let mut flags = self.settings.cpu_flags.clone();
+        let is_expanded = configured.cpu == CpuModel::HostModel
+            && matches!(self.cpu, CpuModel::Named(_))
+            && flags.get("hypervisor").is_some();
+        if !is_expanded {
+            return (self.cpu.clone(), flags);
+        }
+        flags.retain(|name, _| configured.settings.cpu_flags.get(name).is_some());
+        (CpuModel::HostModel, flags)
     }
 }
 
@@ -165,7 +171,7 @@ impl Platform {
 fn parse_settings(root: Node<'_, '_>, cores: u32) -> MachineSettings {
     let other_display =
         if exists(root, "devices/video") { DisplayModel::Vga } else { DisplayModel::None };
-    let display = number(root, "devices/video/model@type").unwrap_or(other_display);
+    let display = parse_at(root, "devices/video/model@type").unwrap_or(other_display);
     let spice = find(root, "devices/graphics", "type", "spice");
     let watchdog = find(root, "devices/watchdog", "model", "i6300esb");
     let usb = find(root, "devices/controller", "type", "usb");
@@ -177,8 +183,8 @@ fn parse_settings(root: Node<'_, '_>, cores: u32) -> MachineSettings {
 
     MachineSettings {
         // Without a topology, each core is a socket.
-        sockets: number(root, "cpu/topology@sockets").unwrap_or(cores),
-        threads: number(root, "cpu/topology@threads").unwrap_or(1),
+        sockets: parse_at(root, "cpu/topology@sockets").unwrap_or(cores),
+        threads: parse_at(root, "cpu/topology@threads").unwrap_or(1),
         numa: exists(root, "cpu/numa"),
         hide_kvm: value(root, "features/kvm/hidden@state") == Some("on"),
         hyperv: Some(parse_hyperv(root)),
@@ -192,17 +198,17 @@ fn parse_settings(root: Node<'_, '_>, cores: u32) -> MachineSettings {
         tablet: find(root, "devices/input", "type", "tablet").is_some(),
         spice: spice.is_some(),
         spice_port: spice.and_then(parse_spice_port),
-        sound: number(root, "devices/sound@model").unwrap_or(SoundModel::None),
+        sound: parse_at(root, "devices/sound@model").unwrap_or(SoundModel::None),
         usb_redirection: u8::try_from(select(root, "devices/redirdev").len()).unwrap_or(u8::MAX),
-        usb_ports: usb.and_then(|controller| number(controller, "@ports")),
+        usb_ports: usb.and_then(|controller| parse_at(controller, "@ports")),
         clock: Some(if is_local { ClockBase::Localtime } else { ClockBase::Utc }),
         hpet: hpet.and_then(|timer| timer.attribute("present")) != Some("no"),
         watchdog: match watchdog {
-            Some(watchdog) => number(watchdog, "@action").unwrap_or(WatchdogAction::Reset),
+            Some(watchdog) => parse_at(watchdog, "@action").unwrap_or(WatchdogAction::Reset),
             None => WatchdogAction::None,
         },
         smbios: parse_smbios(root),
-        generation_id: number(root, "genid"),
+        generation_id: parse_at(root, "genid"),
         pci_controllers: parse_controllers(root),
         pci_addresses: parse_built_in_addresses(root),
         ..MachineSettings::default()
@@ -251,7 +257,7 @@ fn parse_display_memory(root: Node<'_, '_>, model: DisplayModel) -> u32 {
         DisplayModel::Qxl => "devices/video/model@vgamem",
         _ => "devices/video/model@vram",
     };
-    match number::<u32>(root, path) {
+    match parse_at::<u32>(root, path) {
         Some(kibibytes) if has_adjustable_memory(model) => (kibibytes / 1024).max(1),
         _ => DEFAULT_DISPLAY_MEMORY,
     }
@@ -259,12 +265,12 @@ fn parse_display_memory(root: Node<'_, '_>, model: DisplayModel) -> u32 {
 
 fn parse_spice_port(graphics: Node<'_, '_>) -> Option<SpicePort> {
     let is_automatic = graphics.attribute("autoport") == Some("yes");
-    let port = if is_automatic { None } else { number(graphics, "@port") };
+    let port = if is_automatic { None } else { parse_at(graphics, "@port") };
     let listens = value(graphics, "listen@type").is_none_or(|kind| kind == "address");
     if !listens || (port.is_none() && !is_automatic) {
         return None;
     }
-    Some(SpicePort { address: number(graphics, "listen@address"), port })
+    Some(SpicePort { address: parse_at(graphics, "listen@address"), port })
 }
 
 fn parse_smbios(root: Node<'_, '_>) -> Smbios {

@@ -57,16 +57,10 @@ impl DrivePort {
                 DriveAddress { controller: 0, channel: 0, target: port, unit: 0 }
             }
             // As in Proxmox VE, the port is the LUN even on a controller of its own.
-            _ => {
-                let is_single =
-                    platform.settings.scsi_controller == ScsiController::VirtioScsiSingle;
-                DriveAddress {
-                    controller: if is_single { port } else { 0 },
-                    channel: 0,
-                    target: 0,
-                    unit: port,
-                }
+            _ if platform.settings.scsi_controller == ScsiController::VirtioScsiSingle => {
+                DriveAddress { controller: port, channel: 0, target: 0, unit: port }
             }
+            _ => DriveAddress { controller: 0, channel: 0, target: 0, unit: port },
         }
     }
 }
@@ -102,7 +96,10 @@ impl VmSpec {
             DiskBus::Sata => self.platform.settings.has(Quirk::SpareSata),
             _ => false,
         };
-        last.map_or(u8::from(has_spare), |index| index.saturating_add(1))
+        match last {
+            Some(index) => index.saturating_add(1),
+            None => u8::from(has_spare),
+        }
     }
 
     /// Returns the `preferred` port of a bus, or else the first that no drive but `name` has.

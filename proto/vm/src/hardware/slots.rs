@@ -13,13 +13,19 @@ use super::pci::{SLOTS, SPARE_SLOTS};
 use crate::spec::{PciAddress, Platform, SEED_ADDRESS, VmSpec};
 
 impl Platform {
+    /// Returns the listed controller that provides a bus. The root bus has none.
+    pub(crate) fn controller_of_bus(&self, bus: u8) -> Option<&PciController> {
+        self.settings.pci_controllers.0.get(usize::from(bus).checked_sub(1)?)
+    }
     /// Returns whether a device at this address can be plugged and unplugged by itself.
     pub(crate) fn allows_hotplug_at(&self, [bus, _, function]: PciAddress) -> bool {
         if function != 0 {
             return false;
         }
-        let Some(index) = usize::from(bus).checked_sub(1) else { return !self.is_q35() };
-        self.settings.pci_controllers.0.get(index).is_some_and(|controller| {
+        if bus == 0 {
+            return !self.is_q35();
+        }
+        self.controller_of_bus(bus).is_some_and(|controller| {
             matches!(
                 controller.model,
                 PciBridge | PcieToPciBridge | PcieRootPort | PcieSwitchDownstreamPort
@@ -37,11 +43,8 @@ impl VmSpec {
         // libvirt provides the buses that the list lacks, and the bridge would take the first one.
         let uses_unlisted_bus =
             self.used_buses().iter().any(|bus| usize::from(*bus) > controllers.len());
-        if !platform.is_q35()
-            || platform.revision == FIRST_REVISION
-            || has_bridge
-            || uses_unlisted_bus
-        {
+        let needs_bridge = platform.is_q35() && platform.revision != FIRST_REVISION && !has_bridge;
+        if !needs_bridge || uses_unlisted_bus {
             return false;
         }
 

@@ -111,16 +111,13 @@ impl Capabilities {
         fetch_domain_xml: impl FnOnce(&str) -> Result<String>,
     ) -> Result<Self> {
         let host = parse(host_xml)?;
-        let arches = select(host.root_element(), "guest/arch");
-        let Some(arch) = arches.into_iter().find(|arch| arch.attribute("name") == Some("x86_64"))
-        else {
+        let Some(arch) = find(host.root_element(), "guest/arch", "name", "x86_64") else {
             fail!(
                 Refused,
                 "libvirt cannot run x86-64 VMs on this host: install the package qemu-system-x86"
             );
         };
-        let kvm =
-            select(arch, "domain").iter().any(|domain| domain.attribute("type") == Some("kvm"));
+        let kvm = find(arch, "domain", "type", "kvm").is_some();
         let labels = select(host.root_element(), "host/secmodel/baselabel");
         let qemu_user = labels.into_iter().find_map(parse_user_and_group);
         let machines = select(arch, "machine");
@@ -205,6 +202,13 @@ impl Capabilities {
         if is_q35 { Some(&self.machine) } else { self.i440fx.as_ref() }
     }
 
+    pub(crate) fn check_uefi(&self) -> Result<()> {
+        if !self.uefi {
+            fail!(Refused, "this node has no UEFI firmware: install the package ovmf (edk2-ovmf)");
+        }
+        Ok(())
+    }
+
     pub(crate) fn has_display(&self, model: DisplayModel) -> bool {
         self.displays.is_empty() || self.displays.contains(&model.to_string())
     }
@@ -251,12 +255,10 @@ pub(crate) fn enlightenment_name(enlightenment: Enlightenment) -> Option<&'stati
 fn parse_processor(capabilities: Node<'_, '_>) -> Processor {
     let family = value(capabilities, "host/cpu/signature@family");
     let model = value(capabilities, "host/cpu/signature@model");
+    let signature = family.zip(model).map(|(family, model)| format!("{family}/{model}"));
     Processor {
         vendor: text(capabilities, "host/cpu/vendor").unwrap_or_default(),
-        signature: family
-            .zip(model)
-            .map(|(family, model)| format!("{family}/{model}"))
-            .unwrap_or_default(),
+        signature: signature.unwrap_or_default(),
         flags: BTreeSet::new(),
     }
 }

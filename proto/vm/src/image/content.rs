@@ -126,11 +126,10 @@ pub fn identify(header: &[u8], extension: Option<&str>) -> Result<Content, Conte
         return Ok(Content::Native(ImageFormat::Qcow2));
     }
     if let Some((format, is_self_contained)) = identify_foreign(header) {
-        return if is_self_contained {
-            Ok(Content::Foreign(format))
-        } else {
-            Err(ContentError::Dependent)
-        };
+        if !is_self_contained {
+            return Err(ContentError::Dependent);
+        }
+        return Ok(Content::Foreign(format));
     }
     let format = match extension {
         _ if header.len() < SECTOR_BYTES => return Err(ContentError::Unknown),
@@ -226,9 +225,8 @@ fn identify_foreign(header: &[u8]) -> Option<(ForeignFormat, bool)> {
 /// the extents that its embedded descriptor names, which can be any files (CVE-2022-47951).
 fn is_single_vmdk(header: &[u8]) -> bool {
     let capacity = little_endian(header, 12, 8);
-    let start = little_endian(header, 28, 8).saturating_mul(SECTOR);
-    let rest = usize::try_from(start).ok().and_then(|start| header.get(start..));
-    let bytes = rest.unwrap_or_default().split(|byte| *byte == 0).next().unwrap_or_default();
+    let rest = bytes_from_sector(header, little_endian(header, 28, 8));
+    let bytes = rest.split(|byte| *byte == 0).next().unwrap_or_default();
     let descriptor = String::from_utf8_lossy(bytes).to_ascii_lowercase().replace(' ', "");
 
     let is_single = descriptor.contains("createtype=\"monolithicsparse\"")
@@ -236,22 +234,32 @@ fn is_single_vmdk(header: &[u8]) -> bool {
     capacity != 0 && is_single && !descriptor.contains("parentfilenamehint")
 }
 
+/// Returns the rest of the header from a sector on, which is empty beyond its end.
+fn bytes_from_sector(header: &[u8], sector: u64) -> &[u8] {
+    let start = usize::try_from(sector.saturating_mul(SECTOR)).unwrap_or(usize::MAX);
+    header.get(start..).unwrap_or_default()
+}
+
 /// Returns the sector after the last partition of a GPT or an MBR, or 0 without a valid table.
 fn last_partition_end(header: &[u8]) -> u64 {
-    const GPT_ENTRY_BYTES: usize = 128;
+    if has_bytes(header, SECTOR_BYTES, b"EFI PART") { gpt_end(header) } else { mbr_end(header) }
+}
+
+/// An entry has its type in the first 16 bytes, and its last sector at byte 40.
+fn gpt_end(header: &[u8]) -> u64 {
+    const ENTRY_BYTES: usize = 128;
+
+    let table = bytes_from_sector(header, little_endian(header, SECTOR_BYTES + 72, 8));
+    let count = little_endian(header, SECTOR_BYTES + 80, 4) as usize;
+    let entries = table.as_chunks::<ENTRY_BYTES>().0.iter().take(count);
+    let used = entries.filter(|entry| entry[..16] != [0; 16]);
+    used.map(|entry| little_endian(entry, 40, 8).saturating_add(1)).max().unwrap_or(0)
+}
+
+/// An entry has its boot flag at byte 0, its type at 4, its first sector at 8 and its length at 12.
+fn mbr_end(header: &[u8]) -> u64 {
     const GPT_PROTECTIVE: u8 = 0xee;
 
-    if has_bytes(header, SECTOR_BYTES, b"EFI PART") {
-        let start = little_endian(header, SECTOR_BYTES + 72, 8).saturating_mul(SECTOR);
-        let count = little_endian(header, SECTOR_BYTES + 80, 4) as usize;
-        let table = usize::try_from(start).ok().and_then(|start| header.get(start..));
-        let entries = table.unwrap_or_default().as_chunks::<GPT_ENTRY_BYTES>().0.iter().take(count);
-        let used = entries.filter(|entry| entry[..16] != [0; 16]);
-        return used
-            .map(|entry| little_endian(&entry[..], 40, 8).saturating_add(1))
-            .max()
-            .unwrap_or(0);
-    }
     if !has_boot_sector(header) {
         return 0;
     }

@@ -203,11 +203,8 @@ pub fn inspect(
         if is_packed || header.starts_with(SQUASHFS_MAGIC) {
             return Ok((ImageFormat::Rootfs, length));
         }
-        return Err(if looks_like_text(header) {
-            HeaderError::Text
-        } else {
-            HeaderError::NotRootfs
-        });
+        let is_text = looks_like_text(header);
+        return Err(if is_text { HeaderError::Text } else { HeaderError::NotRootfs });
     }
 
     if let Some(archive) = find_signature(header, ARCHIVES) {

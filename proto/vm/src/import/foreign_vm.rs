@@ -115,11 +115,8 @@ impl ForeignVm {
         let mut characters = notes.trim().chars().filter(|c| is_valid_in_notes(*c));
         let kept: String = characters.by_ref().take(NOTES_CHARS_MAX).collect();
         if characters.next().is_some() {
-            self.note(Difference::minor(
-                "notes",
-                "",
-                format!("only the first {NOTES_CHARS_MAX} characters are kept"),
-            ));
+            let effect = format!("only the first {NOTES_CHARS_MAX} characters are kept");
+            self.note(Difference::minor("notes", "", effect));
         }
         self.notes = Some(kept).filter(|notes| !notes.trim().is_empty());
     }

@@ -69,12 +69,11 @@ impl NamedInventory<'_> {
             let DeviceMapping::Pci { rom, .. } = mapping else { continue };
             let functions = self.inventory.mapped(mapping);
             let addresses: Vec<_> = functions.iter().map(|function| function.address).collect();
-            if addresses.contains(&first.source)
-                && addresses
-                    .iter()
-                    .all(|address| remaining.iter().any(|other| other.source == *address))
-                && (first.rom.is_none() || first.rom == *rom)
-            {
+            let are_all_unclaimed = addresses
+                .iter()
+                .all(|address| remaining.iter().any(|other| other.source == *address));
+            let has_same_rom = first.rom.is_none() || first.rom == *rom;
+            if addresses.contains(&first.source) && are_all_unclaimed && has_same_rom {
                 candidates.push((name, addresses));
             }
         }
@@ -84,7 +83,7 @@ impl NamedInventory<'_> {
 
         let Some((name, addresses)) = candidates.first() else {
             let rom = first.rom.as_ref().map(|path| format!(" --rom {path}")).unwrap_or_default();
-            return unnamed(&format!("{}{rom}", first.source));
+            return refuse_unnamed(&format!("{}{rom}", first.source));
         };
         remaining.retain(|hostdev| !addresses.contains(&hostdev.source));
         Ok((*name).clone())
@@ -105,12 +104,12 @@ impl NamedInventory<'_> {
             }
         }
         match by_id {
-            Some(selector) => unnamed(&selector.to_string()),
+            Some(selector) => refuse_unnamed(&selector.to_string()),
             None => fail!(Refused, "one of its USB devices is not plugged in: plug it in"),
         }
     }
 }
 
-fn unnamed<T>(arguments: &str) -> Result<T> {
+fn refuse_unnamed<T>(arguments: &str) -> Result<T> {
     fail!(Refused, "one of its devices has no name: run `peerage device add NAME {arguments}`")
 }

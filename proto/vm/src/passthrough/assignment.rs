@@ -116,10 +116,8 @@ impl<'h> NamedInventory<'h> {
                 self.inventory.check_unused(name, &functions)?;
                 // The VM can have the rest of the group too, if root has named it.
                 let named = self.named_functions();
-                self.inventory
-                    .check_assignable(name, &functions, &named)
-                    .err()
-                    .map(|why| why.message)
+                let result = self.inventory.check_assignable(name, &functions, &named);
+                result.err().map(|why| why.message)
             }
             DeviceMapping::Usb(selector) => match self.inventory.resolve_usb(name, selector)? {
                 Some(_) => None,

@@ -25,6 +25,11 @@ impl VmSpec {
         self.devices.iter().find(|device| device.name == *name)
     }
 
+    /// Returns whether it has a device of the same name and kind.
+    pub(crate) fn has_device_like(&self, other: &HostDevice) -> bool {
+        self.device(&other.name).is_some_and(|device| device.kind == other.kind)
+    }
+
     /// Returns its PCI devices of the host.
     pub fn pci_devices(&self) -> impl Iterator<Item = &HostDevice> {
         self.devices.iter().filter(|device| device.is_pci())
@@ -44,10 +49,10 @@ impl VmSpec {
     /// Returns whether an address is on the bus of a PCI Express port.
     pub(crate) fn is_behind_port(&self, [bus, ..]: PciAddress) -> bool {
         use PciControllerModel::{PcieRootPort, PcieSwitchDownstreamPort};
-        let Some(index) = usize::from(bus).checked_sub(1) else { return false };
-        match self.platform.settings.pci_controllers.0.get(index) {
+        match self.platform.controller_of_bus(bus) {
             Some(controller) => matches!(controller.model, PcieRootPort | PcieSwitchDownstreamPort),
-            None => self.platform.is_q35(),
+            // libvirt provides the other unlisted buses of q35 with root ports.
+            None => bus != 0 && self.platform.is_q35(),
         }
     }
 

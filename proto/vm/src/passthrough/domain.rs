@@ -9,8 +9,9 @@ use roxmltree::Node;
 
 use super::inventory::Peripheral;
 use crate::Result;
+use crate::hardware::pci_xml::parse_pci_address;
 use crate::spec::PciAddress;
-use crate::xml::{number, parse, select, text, value};
+use crate::xml::{hex, parse, parse_at, select, text, value};
 
 /// The start of the alias of a `<hostdev>`. The name follows, and then `_` and a function's number.
 pub(crate) const ALIAS_PREFIX: &str = "ua-device-";
@@ -154,7 +155,7 @@ fn read_declaration(node: Node<'_, '_>) -> Option<DeclaredDevice> {
         name: node.attribute("name")?.parse().ok()?,
         kind: if is_usb { DeviceKind::Usb } else { DeviceKind::Pci },
         summary: text(node, "@options").unwrap_or_default(),
-        boot_order: number(node, "@boot"),
+        boot_order: parse_at(node, "@boot"),
     })
 }
 
@@ -168,27 +169,23 @@ fn read_pci(domain: Node<'_, '_>, node: Node<'_, '_>) -> Option<PciHostdev> {
     Some(PciHostdev {
         name: name_in_alias(node),
         source,
-        address: guest_address(node),
+        address: parse_pci_address(node),
         rom: text(node, "rom@file"),
         rombar: value(node, "rom@bar") != Some("off"),
         x_vga: select(domain, "override/device").into_iter().any(|device| {
             device.attribute("alias") == value(node, "alias@name")
                 && value(device, "frontend/property@value") == Some("true")
         }),
-        boot_order: number(node, "boot@order"),
+        boot_order: parse_at(node, "boot@order"),
     })
-}
-
-fn guest_address(node: Node<'_, '_>) -> Option<PciAddress> {
-    Some([hex(node, "address@bus")?, hex(node, "address@slot")?, hex(node, "address@function")?])
 }
 
 fn read_usb(node: Node<'_, '_>) -> UsbHostdev {
     UsbHostdev {
         name: name_in_alias(node),
         id: usb_id(node),
-        bus: number(node, "source/address@bus"),
-        number: number(node, "source/address@device"),
+        bus: parse_at(node, "source/address@bus"),
+        number: parse_at(node, "source/address@device"),
     }
 }
 
@@ -202,9 +199,4 @@ fn usb_id(node: Node<'_, '_>) -> Option<DeviceId> {
 fn name_in_alias(node: Node<'_, '_>) -> Option<DeviceName> {
     let rest = value(node, "alias@name")?.strip_prefix(ALIAS_PREFIX)?;
     rest.split('_').next()?.parse().ok()
-}
-
-fn hex<T: TryFrom<u32>>(node: Node<'_, '_>, path: &str) -> Option<T> {
-    let digits = value(node, path)?.strip_prefix("0x")?;
-    u32::from_str_radix(digits, 16).ok()?.try_into().ok()
 }

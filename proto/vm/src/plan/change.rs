@@ -39,6 +39,8 @@ pub fn plan_change(
     // The further steps compare with this, and not with the changes that were discarded.
     let spec = &draft.spec.clone();
     let requested = &changes.hardware;
+
+    // The platform comes first, since its chipset decides where the devices can be.
     draft.spec.platform.change(changes, host_facts(host))?;
     draft.check_cpu_flags(requested)?;
     draft.change_firmware(spec, requested, running_domain.is_some())?;
@@ -47,9 +49,11 @@ pub fn plan_change(
         changes.set_disks.iter().map(|change| &change.to),
         changes.set_nets.iter().map(|change| &change.to),
     );
-    draft.warn_of_other_sockets(spec, &changes.hardware);
+    draft.warn_of_other_sockets(spec, requested);
     draft.follow_chipset(spec)?;
     let has_new_bridge = changes.upgrade_hardware && draft.spec.add_hotplug_bridge();
+
+    // The CD drives are removed first, so that disks can take their ports.
     remove_cds(&mut draft.spec, &changes.remove_cds)?;
     change_disks(&mut draft, spec, running_domain, changes)?;
     change_nics(&mut draft, changes)?;
@@ -71,12 +75,9 @@ pub fn plan_change(
         draft.change_cloud_init(changes, running_domain.is_some())?;
     }
     draft.place_built_in_devices(Some(spec), requested)?;
+
     draft.warn_of_idle_settings(requested);
-    let lacked_devices =
-        spec.platform.settings.quirks.iter().any(|quirk| quirk.is_missing_device());
-    let was_upgraded =
-        spec.platform.revision == NEWEST_REVISION && !lacked_devices && !has_new_bridge;
-    if changes.upgrade_hardware && was_upgraded {
+    if changes.upgrade_hardware && has_newest_hardware(spec) && !has_new_bridge {
         draft.warnings.push(format!("{} already has the newest hardware revision", spec.name));
     }
     let starts_at_boot = draft.spec.onboot || draft.spec.failover.is_some();
@@ -88,6 +89,11 @@ pub fn plan_change(
         );
     }
     draft.finish()
+}
+
+fn has_newest_hardware(spec: &VmSpec) -> bool {
+    let lacks_devices = spec.platform.settings.quirks.iter().any(|quirk| quirk.is_missing_device());
+    spec.platform.revision == NEWEST_REVISION && !lacks_devices
 }
 
 fn change_options(spec: &mut VmSpec, changes: &VmChanges) -> Result<()> {

@@ -4,9 +4,7 @@
 //! description), the volumes to create and the warnings for the user.
 
 use peerage_guest::vm::hardware::{Bus, CardModel};
-use peerage_guest::vm::{
-    CdOptions, CloudInitOptions, Firmware, OsType, Startup, VmId, VmName, VmOptions,
-};
+use peerage_guest::vm::{CdOptions, CloudInitOptions, Firmware, OsType, VmId, VmName, VmOptions};
 
 use super::disks::DiskContent;
 use super::draft::{Draft, EMULATION_WARNING, Plan};
@@ -19,28 +17,12 @@ use crate::{Result, fail};
 /// # Errors
 /// An option is invalid, or the host cannot or may not provide it.
 pub fn plan_creation(host: &dyn PlanHost, name: &VmName, options: &VmOptions) -> Result<Plan> {
-    let spec = VmSpec {
-        id: VmId::from_random(host.random()),
-        name: name.to_string(),
-        title: None,
-        description: None,
-        metadata: Vec::new(),
-        platform: Platform::new(options, host_facts(host))?,
-        disks: Vec::new(),
-        nics: Vec::new(),
-        devices: Vec::new(),
-        cd: None,
-        cd_port: None,
-        further_cds: Vec::new(),
-        // The firmware skips an empty disk, so the CD boots only until a system is installed.
-        boot: vec!["disk0".to_owned(), CDROM.to_owned()],
-        onboot: options.onboot,
-        startup: Startup::default(),
-        failover: None,
-        protection: false,
-        template: false,
-        cloud_init: None,
-    };
+    let id = VmId::from_random(host.random());
+    let platform = Platform::new(options, host_facts(host))?;
+    let mut spec = VmSpec::new(id, name.to_string(), platform);
+    // The firmware skips an empty disk, so the CD boots only until a system is installed.
+    spec.boot = vec!["disk0".to_owned(), CDROM.to_owned()];
+    spec.onboot = options.onboot;
 
     let mut draft = Draft::new(host, spec);
     if draft.spec.platform.firmware != Firmware::Bios {

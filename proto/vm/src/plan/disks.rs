@@ -92,6 +92,8 @@ impl Draft<'_> {
             disk.bus = bus;
             self.place_disk(&mut disk)?;
         }
+
+        // A VirtIO disk has a PCI address, and any other a port.
         let is_virtio = disk.bus == DiskBus::Virtio;
         if port.is_some() {
             if is_virtio {
@@ -110,6 +112,7 @@ impl Draft<'_> {
             disk.address = Some(address.0);
         }
 
+        // A long serial number that the disk already had on this bus must not block other changes.
         let may_shorten_serial = serial.is_some() || bus.is_some();
         if let Some(serial) = serial {
             disk.settings.serial = Some(serial).filter(|serial| serial != "none");
@@ -124,6 +127,7 @@ impl Draft<'_> {
                  number: shorten it, or use bus=scsi"
             );
         }
+
         if let Some(mode) = cache {
             disk.set_cache(mode);
             self.warn_of_cache(&disk, mode);

@@ -63,7 +63,8 @@ pub fn plan_import(
     }
 
     let mut draft = Draft::new(host, initial_spec(vm, id, options));
-    let differences = [vm.differences.clone(), draft.fit_imported_platform(vm)?].concat();
+    let mut differences = vm.differences.clone();
+    differences.extend(draft.fit_imported_platform(vm)?);
     let mut import = Import { draft, vm, options, differences, boot_names: BTreeMap::new() };
     import.note_new_uuid();
     import.add_disks()?;
@@ -84,26 +85,17 @@ fn initial_spec(vm: &ForeignVm, id: &VmId, options: &ImportOptions) -> VmSpec {
         Some(settings) if !vm.is_template => Some(settings.restored(id)),
         settings => settings,
     };
+    let name = match &options.name {
+        Some(name) => name.to_string(),
+        None => vm.summary.name.clone(),
+    };
     VmSpec {
-        id: id.clone(),
-        name: options.name.as_ref().map_or(vm.summary.name.clone(), ToString::to_string),
-        title: None,
         description: vm.notes.clone(),
-        metadata: Vec::new(),
-        platform: vm.platform.clone(),
-        disks: Vec::new(),
-        nics: Vec::new(),
-        devices: Vec::new(),
-        cd: None,
-        cd_port: None,
-        further_cds: Vec::new(),
-        boot: Vec::new(),
-        onboot: false,
         startup: vm.startup,
-        failover: None,
         protection: vm.is_protected,
         template: vm.is_template,
         cloud_init,
+        ..VmSpec::new(id.clone(), name, vm.platform.clone())
     }
 }
 
@@ -133,12 +125,8 @@ impl<'a> Import<'a> {
         for (index, source) in (0..).zip(&self.vm.disks) {
             // A larger disk would no longer end with its second partition table.
             let size = ByteSize(source.size.0.div_ceil(SECTOR_BYTES).saturating_mul(SECTOR_BYTES));
-            let chain = draft.add_planned_volume(
-                index,
-                self.options.storage.as_deref(),
-                size,
-                DiskContent::Empty,
-            )?;
+            let storage = self.options.storage.as_deref();
+            let chain = draft.add_planned_volume(index, storage, size, DiskContent::Empty)?;
             let mut disk = Disk {
                 instance: Some(draft.host.random() as u32),
                 bus: source.bus.clone(),
@@ -162,11 +150,8 @@ impl<'a> Import<'a> {
             self.draft.spec.set_cd_drive(drive);
         }
         for source in sources {
-            self.differences.push(Difference::visible(
-                &source.key,
-                "",
-                format!("a VM can have at most {CDS_MAX} CD drives"),
-            ));
+            let effect = format!("a VM can have at most {CDS_MAX} CD drives");
+            self.differences.push(Difference::visible(&source.key, "", effect));
         }
         if self.vm.cds.is_empty() {
             self.draft.spec.platform.settings.quirks.insert(Quirk::NoCdDrive);
@@ -185,47 +170,54 @@ impl<'a> Import<'a> {
             return Ok(());
         };
         if mapping.to == NO_NETWORK {
-            self.differences.push(Difference::minor(
-                name,
-                &source.network,
-                "it is left out, as you have asked",
-            ));
+            let effect = "it is left out, as you have asked";
+            self.differences.push(Difference::minor(name, &source.network, effect));
             return Ok(());
         }
 
-        let draft = &mut self.draft;
-        let is_free =
-            |index: &u8| *index < NICS_MAX && draft.spec.nics.iter().all(|nic| nic.index != *index);
-        let Some(index) = [foreign.number].into_iter().chain(0..NICS_MAX).find(is_free) else {
+        let nic = self.new_nic(foreign)?;
+        self.boot_names.insert(name, nic.name());
+        self.connect_nic(nic, foreign, &mapping.to, mapping.tag.or(source.tag))
+    }
+
+    /// Returns a card that has its former index, MAC address and PCI address where it can.
+    fn new_nic(&mut self, foreign: &ForeignNic) -> Result<Nic> {
+        let draft = &self.draft;
+        let name = &foreign.source.name;
+        let mut indexes = [foreign.number].into_iter().chain(0..NICS_MAX);
+        let Some(index) = indexes.find(|index| *index < NICS_MAX && !draft.has_nic(*index)) else {
             fail_at!(
                 "nets",
                 Refused,
                 "a VM can have at most {NICS_MAX} network cards: add --net {name}=none"
             );
         };
-        let mac = match &source.mac {
+        let mac = match &foreign.source.mac {
             Some(mac) if !self.options.new_macs => mac.clone(),
             old => {
                 let effect =
                     "the card gets a new MAC address, so the guest may get another IP address";
-                self.differences.push(Difference::minor(
-                    name,
-                    old.as_deref().unwrap_or_default(),
-                    effect,
-                ));
+                let old = old.as_deref().unwrap_or_default();
+                self.differences.push(Difference::minor(name, old, effect));
                 draft.random_mac()
             }
         };
         let address = foreign.address.or_else(|| draft.unused_pci_address(index));
-        let nic = Nic {
-            model: foreign.model.clone(),
-            queues: foreign.queues,
-            ..Nic::new(index, draft.spec.platform.os, mac, address)
-        };
-        self.boot_names.insert(name, nic.name());
+        let nic = Nic::new(index, draft.spec.platform.os, mac, address);
+        Ok(Nic { model: foreign.model.clone(), queues: foreign.queues, ..nic })
+    }
 
-        let network = &mapping.to;
-        let tag = mapping.tag.or(source.tag).filter(|tag| *tag != 0);
+    /// Adds a card on `network`, with its former MTU if that fits. The tag 0 stands for none.
+    fn connect_nic(
+        &mut self,
+        nic: Nic,
+        foreign: &ForeignNic,
+        network: &str,
+        tag: Option<u16>,
+    ) -> Result<()> {
+        let draft = &mut self.draft;
+        let name = &foreign.source.name;
+        let tag = tag.filter(|tag| *tag != 0);
         if let Some(tag) = tag
             && !draft.host.bridge(network)?.is_vlan_aware
         {
@@ -236,10 +228,8 @@ impl<'a> Import<'a> {
                  that is, or one in that VLAN with --net {name}=NETWORK,tag=0"
             );
         }
-        draft.connect_and_add_nic(
-            nic,
-            &NicOptions { network: network.clone(), tag, ..NicOptions::default() },
-        )?;
+        let connection = NicOptions { network: network.to_owned(), tag, ..NicOptions::default() };
+        draft.connect_and_add_nic(nic, &connection)?;
 
         if let Some(mtu) = foreign.mtu
             && let Some(nic) = draft.spec.nics.last_mut()
@@ -247,11 +237,8 @@ impl<'a> Import<'a> {
             if mtu >= MTU_MIN && Some(mtu) <= nic.mtu {
                 nic.mtu = Some(mtu);
             } else {
-                self.differences.push(Difference::visible(
-                    name,
-                    format!("mtu={mtu}"),
-                    "the card gets the MTU of its new network",
-                ));
+                let effect = "the card gets the MTU of its new network";
+                self.differences.push(Difference::visible(name, format!("mtu={mtu}"), effect));
             }
         }
         Ok(())

@@ -4,14 +4,14 @@ use peerage_guest::vm::hardware::{CpuFlags, FirmwareSize};
 use peerage_guest::vm::{Difference, Firmware, OsType};
 
 use super::draft::{Draft, EMULATION_WARNING};
-use crate::hardware::machine::{MEMORY_MIN, Unsupported};
+use crate::Result;
+use crate::hardware::machine::{MEMORY_MIN, UnsupportedSetting};
 use crate::import::ForeignVm;
 use crate::import::pve::parse_version;
 use crate::models::CpuModel;
 use crate::spec::Platform;
-use crate::{Result, fail};
 
-const LACKING: &str =
+const HOST_LACKS_IT: &str =
     "this node cannot provide the former value: accept the change, or choose another node";
 
 impl Draft<'_> {
@@ -30,12 +30,12 @@ impl Draft<'_> {
             platform.upgrade(capabilities, self.host.random());
         }
         // A guest can need every feature that it had, and the host's model has the most.
-        if !capabilities.can_run(&platform.cpu) || (!platform.kvm && platform.cpu == CpuModel::Host)
-        {
+        let needs_missing_kvm = !platform.kvm && platform.cpu == CpuModel::Host;
+        if !capabilities.can_run(&platform.cpu) || needs_missing_kvm {
             platform.cpu = CpuModel::HostModel;
         }
-        for Unsupported { item, value } in platform.remove_unsupported(capabilities) {
-            differences.push(Difference::visible(item.as_str(), value, LACKING));
+        for UnsupportedSetting { item, value } in platform.remove_unsupported(capabilities) {
+            differences.push(Difference::visible(item.as_str(), value, HOST_LACKS_IT));
         }
         // Its warnings are about a backup, so the changes are listed below.
         platform.prepare_restore(capabilities, self.host.limits())?;
@@ -59,16 +59,14 @@ impl Draft<'_> {
         turned_off.retain(|_, is_on| !is_on);
         if !turned_off.is_empty() && self.host.check_cpu_flags(&turned_off).is_err() {
             flags.retain(|_, is_on| is_on);
-            differences.push(Difference::visible("cpu_flags", turned_off, LACKING));
+            differences.push(Difference::visible("cpu_flags", turned_off, HOST_LACKS_IT));
         }
     }
 
     /// Chooses a build that fits variables of this size. Debian 13 has no small one.
     fn fit_imported_firmware(&mut self, size: Option<FirmwareSize>) -> Result<Option<Difference>> {
         let host = self.host;
-        if !host.capabilities().uefi {
-            fail!(Refused, "this node has no UEFI firmware: install the package ovmf (edk2-ovmf)");
-        }
+        host.capabilities().check_uefi()?;
         self.assign_nvram_path();
         let Some(size) = size else { return Ok(None) };
 
@@ -79,9 +77,8 @@ impl Draft<'_> {
         let larger = FirmwareSize::FourMib;
         if platform.select_firmware(larger, |path| host.has_file(path)).is_ok() {
             let effect = "the UEFI variables are copied into a larger firmware";
-            return Ok(Some(
-                Difference::visible("firmware_size", size, effect).replaced_by(larger),
-            ));
+            let difference = Difference::visible("firmware_size", size, effect);
+            return Ok(Some(difference.replaced_by(larger)));
         }
         // New variables of that build would enforce Secure Boot, which the guest may not support.
         platform.firmware = Firmware::Uefi;
@@ -107,7 +104,8 @@ fn list_replacements(old: &Platform, new: &Platform) -> Vec<Difference> {
     {
         if old != new {
             let is_raised = item == "memory" && is_too_small;
-            let effect = if is_raised { "a VM needs at least this much memory" } else { LACKING };
+            let effect =
+                if is_raised { "a VM needs at least this much memory" } else { HOST_LACKS_IT };
             differences.push(Difference::visible(item, old, effect).replaced_by(new));
         }
     }
@@ -122,7 +120,7 @@ fn list_replacements(old: &Platform, new: &Platform) -> Vec<Difference> {
                 "this node's QEMU lacks that version, so the guest's interfaces get other names, \
                  such as enp6s18 for ens18"
             }
-            OsType::Linux => LACKING,
+            OsType::Linux => HOST_LACKS_IT,
         };
         differences
             .push(Difference::visible("machine", &old.machine, effect).replaced_by(&new.machine));

@@ -57,7 +57,7 @@ impl Draft<'_> {
 
     /// Returns the next of the host's unused MAC addresses, or else a random one.
     pub(super) fn random_mac(&self) -> String {
-        for mac in self.host.unused_macs().iter() {
+        for mac in self.host.unused_macs() {
             if self.spec.nics.iter().all(|nic| nic.mac != *mac) {
                 return mac.clone();
             }
@@ -65,7 +65,7 @@ impl Draft<'_> {
         random_mac(self.host.mac_prefix(), self.host.random())
     }
 
-    fn has_nic(&self, index: u8) -> bool {
+    pub(super) fn has_nic(&self, index: u8) -> bool {
         self.spec.nics.iter().any(|nic| nic.index == index)
     }
 }

@@ -88,16 +88,13 @@ impl Draft<'_> {
             }
             _ => self.place_device(kind, *pcie)?,
         };
-        let mut device = existing.unwrap_or(HostDevice {
+        let device = HostDevice {
             name: name.clone(),
             kind,
             address,
-            rombar: true,
-            x_vga: false,
-        });
-        device.address = address;
-        device.rombar = rombar.unwrap_or(device.rombar);
-        device.x_vga = x_vga.unwrap_or(device.x_vga);
+            rombar: rombar.unwrap_or(existing.as_ref().is_none_or(|old| old.rombar)),
+            x_vga: x_vga.unwrap_or(existing.as_ref().is_some_and(|old| old.x_vga)),
+        };
 
         match self.spec.devices.iter_mut().find(|other| other.name == *name) {
             Some(old) => *old = device,
@@ -149,8 +146,7 @@ impl Draft<'_> {
     pub(super) fn admit_inherited_devices(&mut self, current: Option<&VmSpec>) {
         let Self { host, spec, warnings, .. } = self;
         spec.retain_devices(|device| {
-            let own = current.and_then(|current| current.device(&device.name));
-            if own.is_some_and(|own| own.kind == device.kind) {
+            if current.is_some_and(|current| current.has_device_like(device)) {
                 return true;
             }
             let name = &device.name;

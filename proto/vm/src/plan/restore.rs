@@ -51,10 +51,7 @@ pub fn plan_restore(
     draft.warnings.extend(hardware_warnings);
     keep_or_reset_firmware(&mut draft, current)?;
 
-    let current_disks: &[Disk] = match current {
-        Some(current) => &current.disks,
-        None => &[],
-    };
+    let current_disks = current.map(|current| &current.disks[..]).unwrap_or_default();
     restore_disks(&mut draft, source, current_disks, options)?;
     restore_nics(&mut draft, saved, current, options)?;
     draft.admit_inherited_devices(current);
@@ -251,9 +248,7 @@ fn keep_or_reset_firmware(draft: &mut Draft<'_>, current: Option<&VmSpec>) -> Re
         platform.clear_firmware_files();
         return Ok(());
     }
-    if !draft.host.capabilities().uefi {
-        fail!(Refused, "this node has no UEFI firmware: install the package ovmf (edk2-ovmf)");
-    }
+    draft.host.capabilities().check_uefi()?;
 
     let is_installed =
         platform.firmware_paths().all(|path| is_firmware_path(path) && draft.host.has_file(path));
@@ -329,8 +324,8 @@ fn restore_nic(
                 nic.name()
             ));
         }
-        return draft
-            .connect_and_add_nic(restored, &NicOptions { network, ..NicOptions::default() });
+        let connection = NicOptions { network, ..NicOptions::default() };
+        return draft.connect_and_add_nic(restored, &connection);
     }
 
     draft.add_inherited_nic(restored).map_err(|why| {

@@ -16,7 +16,7 @@ const IMPLIED_CONTROLLERS: [&str; 4] = ["pci", "sata", "ide", "virtio-serial"];
 /// A document is not well-formed.
 pub fn comparable_xml(xml: &str, migratable_xml: &str) -> Result<String> {
     let xml = with_running_cpu(xml, migratable_xml)?;
-    let xml = with_running_order(&xml, migratable_xml)?;
+    let xml = with_running_controller_order(&xml, migratable_xml)?;
     with_running_disk_order(&xml, migratable_xml)
 }
 
@@ -56,7 +56,7 @@ fn cpu_range(xml: &str) -> Result<Option<std::ops::Range<usize>>> {
 }
 
 /// libvirt compares controllers by their position, and puts those that it has added itself last.
-fn with_running_order(xml: &str, migratable_xml: &str) -> Result<String> {
+fn with_running_controller_order(xml: &str, migratable_xml: &str) -> Result<String> {
     let document = parse(xml)?;
     let running = parse(migratable_xml)?;
     let controllers = select(document.root_element(), "devices/controller");
@@ -65,7 +65,9 @@ fn with_running_order(xml: &str, migratable_xml: &str) -> Result<String> {
     let mut ordered = String::new();
     for controller in select(running.root_element(), "devices/controller") {
         let (kind, index) = identity(controller);
-        if let Some(position) = remaining.iter().position(|own| identity(*own) == (kind, index)) {
+        if let Some(position) =
+            remaining.iter().position(|listed| identity(*listed) == (kind, index))
+        {
             ordered += &xml[remaining.remove(position).range()];
         } else if index == "0" && IMPLIED_CONTROLLERS.contains(&kind) {
             let implied = element("controller").set("type", kind).set("index", index);

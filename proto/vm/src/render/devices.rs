@@ -31,16 +31,17 @@ const VNC: &str = "<graphics type='vnc'><listen type='none'/></graphics>";
 
 pub(super) fn devices_element(spec: &VmSpec, seed_path: &str) -> Element {
     let settings = &spec.platform.settings;
-    let interfaces = spec
-        .nics
-        .iter()
-        .map(|nic| interface(nic, Some(&card_alias(nic))).children(boot_order(spec, &nic.name())));
+    let interfaces = spec.nics.iter().map(|nic| {
+        let boot = boot_order(spec, &nic.name());
+        interface(nic, Some(&card_alias(nic))).children(boot)
+    });
     // libvirt adds the serial controller if it has no address.
     let serial_controller = built_in_address(spec, BuiltInDevice::Serial)
         .map(|address| element("controller").set("type", "virtio-serial").child(address));
     let random_source = element("rng")
         .set("model", "virtio")
         .markup("<backend model='random'>/dev/urandom</backend>");
+    let watchdog = watchdog(settings.watchdog);
     let has_rng = !settings.has(Quirk::NoRng);
     // libvirt would add a graphics card for SPICE.
     let has_video = !settings.has(Quirk::NoVideo) || settings.spice;
@@ -65,9 +66,7 @@ pub(super) fn devices_element(spec: &VmSpec, seed_path: &str) -> Element {
         .children(spice_devices(settings))
         .children(has_video.then(|| placed(spec, video(settings), BuiltInDevice::Display)))
         .children(sound(settings.sound).map(|card| placed(spec, card, BuiltInDevice::Sound)))
-        .children(
-            watchdog(settings.watchdog).map(|timer| placed(spec, timer, BuiltInDevice::Watchdog)),
-        )
+        .children(watchdog.map(|timer| placed(spec, timer, BuiltInDevice::Watchdog)))
         .child(placed(spec, balloon(settings), BuiltInDevice::Balloon))
         .children(has_rng.then(|| placed(spec, random_source, BuiltInDevice::Rng)))
 }

@@ -145,10 +145,10 @@ pub(super) fn cpu_element(platform: &Platform) -> Element {
             .set("name", name)
     });
 
-    let group = settings.sockets.saturating_mul(settings.threads).max(1);
+    let vcpu_multiple = settings.sockets.saturating_mul(settings.threads).max(1);
     let topology = element("topology")
         .set("sockets", settings.sockets)
-        .set("cores", platform.cores / group)
+        .set("cores", platform.cores / vcpu_multiple)
         .set("threads", settings.threads);
     cpu.child(topology)
         .children(address_width_element(platform))

@@ -12,6 +12,7 @@ use tar::{Entries, Entry, EntryType};
 use crate::archive::ArchiveError;
 use crate::archive::manifest::parse_manifest;
 use crate::archive::tar_limits::{MEMBERS_MAX, TAR_HEADER_BYTES_MAX};
+use crate::archive_error::require;
 use crate::import::ovf::{DESCRIPTOR_BYTES_MAX, decode_document};
 
 /// Maximum length of a member's name, in characters.
@@ -25,9 +26,8 @@ pub(super) struct Digests {
 
 pub(super) fn read_text(input: impl Read) -> io::Result<String> {
     let mut bytes = Vec::new();
-    if input.take(DESCRIPTOR_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > DESCRIPTOR_BYTES_MAX {
-        return Err(ArchiveError::TooLarge.into());
-    }
+    input.take(DESCRIPTOR_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    require(bytes.len() as u64 <= DESCRIPTOR_BYTES_MAX, ArchiveError::TooLarge)?;
     Ok(decode_document(&bytes).map_err(ArchiveError::Text)?)
 }
 
@@ -76,10 +76,12 @@ impl<'a, R: Read> Members<'a, R> {
         Ok(members)
     }
 
+    /// Moves to the next regular file other than the manifest. `current` is `None` at the end.
     pub(super) fn advance(&mut self) -> io::Result<()> {
         self.finish_current()?;
         while self.count < MEMBERS_MAX {
             self.count += 1;
+            // The budget limits only the headers, which the parser keeps in memory.
             self.budget.set(TAR_HEADER_BYTES_MAX);
             let Some(entry) = self.entries.next().transpose()? else { return Ok(()) };
             self.budget.set(u64::MAX);
@@ -103,6 +105,7 @@ impl<'a, R: Read> Members<'a, R> {
         Err(ArchiveError::TooLarge.into())
     }
 
+    /// Reads the rest of the current member, and stores its digests.
     pub(super) fn finish_current(&mut self) -> io::Result<()> {
         io::copy(self, &mut io::sink())?;
         if let Some(Member { name, hashes, .. }) = self.current.take() {

@@ -52,9 +52,8 @@ impl Ova {
                 input.read_exact(&mut vec![0; padding as usize])?;
                 return Ok(Some(text));
             }
-            if size > DESCRIPTOR_BYTES_MAX
-                || (member.name.contains(".vmdk") && !is_sidecar(&member.name))
-            {
+            let is_vmdk = member.name.contains(".vmdk") && !is_sidecar(&member.name);
+            if is_vmdk || size > DESCRIPTOR_BYTES_MAX {
                 break;
             }
             members.advance()?;
@@ -76,14 +75,11 @@ impl Ova {
         let mut members = Members::new(archive.entries()?, &budget, &mut self.digests)?;
         while let Some(member) = &members.current {
             let name = member.name.trim_end_matches(FIRST_CHUNK).to_owned();
-            match self.missing.remove(&name) {
-                Some(disk) => read_disk(
-                    Chunks { members: &mut members, name: &name, next: Some(1) },
-                    disk,
-                    sink,
-                )?,
-                None => members.advance()?,
-            }
+            let Some(disk) = self.missing.remove(&name) else {
+                members.advance()?;
+                continue;
+            };
+            read_disk(Chunks { members: &mut members, name: &name, next: Some(1) }, disk, sink)?;
         }
         drop(members);
         // A compression has its checksum at its end.
@@ -138,6 +134,7 @@ fn read_disk(
     };
     sink.announce_size(disk, vmdk.size())?;
     vmdk.read_data(disk, sink)?;
+    // Reading to the end verifies gzip's checksum, and moves on to the next member.
     io::copy(&mut data, &mut io::sink())?;
     drop(data);
     io::copy(&mut chunks, &mut io::sink()).map(drop)

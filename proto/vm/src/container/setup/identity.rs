@@ -51,7 +51,7 @@ pub(super) fn set_hostname(files: &mut dyn GuestFiles, hostname: &str) -> Result
     hosts.write(files, "/etc/hosts", PUBLIC)
 }
 
-/// Returns a line of hosts(5) without a host's short and qualified names, unless it has no others.
+/// Returns a line of hosts(5) without a host's short and qualified names, or `None` to drop it.
 /// Proxmox VE lists them with the container's fixed address.
 fn without_host_name(line: &str, short_name: &str) -> Option<String> {
     let words = Vec::from_iter(line.split('#').next().unwrap_or_default().split_whitespace());
@@ -60,9 +60,9 @@ fn without_host_name(line: &str, short_name: &str) -> Option<String> {
         // An image has a placeholder there.
         return (*address != OWN_ADDRESS).then(|| line.to_owned());
     }
-    let mut others = names.to_vec();
-    others.retain(|name| name.split('.').next() != Some(short_name));
-    (!others.is_empty()).then(|| format!("{address} {}", others.join(" ")))
+    let mut other_names = names.to_vec();
+    other_names.retain(|name| name.split('.').next() != Some(short_name));
+    (!other_names.is_empty()).then(|| format!("{address} {}", other_names.join(" ")))
 }
 
 pub(super) fn renew(files: &mut dyn GuestFiles, entropy: &Entropy) -> Result<()> {

@@ -1,4 +1,7 @@
 //! Edits interfaces(5), in the syntax that ifupdown, ifupdown2, ifupdown-ng and BusyBox share.
+//!
+//! A *stanza* is an `iface` line with the options below it. A card has one for each fixed address,
+//! or one for DHCP. [`write()`] replaces them all, while [`edit`] keeps the owner's own options.
 
 use std::net::IpAddr;
 
@@ -6,7 +9,7 @@ use ipnet::IpNet;
 
 use super::interface::Interface;
 use super::renumbering::{Renumbering, parse_address};
-use super::{GuestFiles, Lines, PUBLIC};
+use super::{GuestFiles, Lines, PUBLIC, word_after};
 use crate::Result;
 
 const FILE: &str = "/etc/network/interfaces";
@@ -14,7 +17,8 @@ const DIR: &str = "/etc/network/interfaces.d";
 
 /// Returns whether the file configures a card.
 pub(super) fn is_in_use(files: &dyn GuestFiles) -> Result<bool> {
-    Ok(Lines::read(files, FILE)?.any(|line| stanza_name(line).is_some_and(|name| name != "lo")))
+    let lines = Lines::read(files, FILE)?;
+    Ok(lines.any(|line| word_after("iface", line).is_some_and(|name| name != "lo")))
 }
 
 /// Replaces the stanzas of one card, and keeps all others.
@@ -26,12 +30,14 @@ pub(super) fn write(
     let name = &interface.name;
     remove(files, name)?;
     let mut lines = Lines::read(files, FILE)?;
-    if !lines.any(|line| stanza_name(line) == Some("lo")) {
+    if !lines.any(|line| word_after("iface", line) == Some("lo")) {
         lines.push("auto lo\niface lo inet loopback");
     }
     // The cards come up one after another, and the first must not wait for the DHCP of another.
-    let others_start = lines.0.iter().position(|line| position == 0 && starts_other_card(line));
-    let others = lines.0.split_off(others_start.unwrap_or(lines.0.len()));
+    let other_cards = match lines.0.iter().position(|line| starts_other_card(line)) {
+        Some(start) if position == 0 => lines.0.split_off(start),
+        _ => Vec::new(),
+    };
     if lines.0.last().is_some_and(|line| !line.is_empty()) {
         lines.push("");
     }
@@ -39,9 +45,9 @@ pub(super) fn write(
     for (_, stanza) in render(interface) {
         lines.0.extend(stanza.0);
     }
-    if !others.is_empty() {
+    if !other_cards.is_empty() {
         lines.push("");
-        lines.0.extend(others);
+        lines.0.extend(other_cards);
     }
     lines.write(files, FILE, PUBLIC)
 }
@@ -67,8 +73,7 @@ fn render(interface: &Interface) -> Vec<(Option<IpNet>, Lines)> {
             lines.push(&format!("\tnetmask {}", address.prefix_len()));
         }
         for gateway in gateways.extract_if(.., |gateway| gateway.is_ipv4() == is_ipv4) {
-            let is_link_local = matches!(gateway, IpAddr::V6(ip) if ip.is_unicast_link_local());
-            if address.contains(&gateway) || is_link_local {
+            if is_on_link(gateway, address) {
                 lines.push(&format!("\tgateway {gateway}"));
             } else {
                 lines.push(&format!("\tpost-up ip route replace {gateway} dev {name}"));
@@ -78,6 +83,11 @@ fn render(interface: &Interface) -> Vec<(Option<IpNet>, Lines)> {
         stanzas.push((Some(*address), lines));
     }
     stanzas
+}
+
+/// Returns whether a card with this address reaches `gateway` without a route of its own.
+fn is_on_link(gateway: IpAddr, address: &IpNet) -> bool {
+    address.contains(&gateway) || matches!(gateway, IpAddr::V6(ip) if ip.is_unicast_link_local())
 }
 
 fn family(address: IpAddr) -> &'static str {
@@ -105,9 +115,12 @@ impl Stanza {
         else {
             return None;
         };
+        if name.split(':').next() != Some(card) {
+            return None;
+        }
         let address =
             section.texts().find_map(|line| parse_address(line.trim().strip_prefix("address")?));
-        (name.split(':').next() == Some(card)).then(|| Self {
+        Some(Self {
             is_alias: name != card,
             family: family.to_owned(),
             method: method.to_owned(),
@@ -129,6 +142,7 @@ fn address_in_command(line: &str) -> Option<IpAddr> {
     words.retain(|word| !word.starts_with('-'));
     words.array_windows().find_map(|[program, object, _verb, address]| {
         let is_ip = program.rsplit('/').next() == Some("ip");
+        // ip(8) accepts any abbreviation of `address`.
         if is_ip && "address".starts_with(object) { parse_address(address) } else { None }
     })
 }
@@ -177,54 +191,64 @@ pub(super) fn edit(files: &mut dyn GuestFiles, change: &Renumbering<'_>) -> Resu
 fn renumber(mut stanzas: Vec<(Stanza, &mut Lines)>, change: &Renumbering<'_>) {
     let Renumbering { old, new } = change;
     let keeps_addresses = old.addresses == new.addresses && old.gateways == new.gateways;
-    let mut wanted = if keeps_addresses { Vec::new() } else { render(new) };
+    let mut new_stanzas = if keeps_addresses { Vec::new() } else { render(new) };
     // If the address was changed inside the container, the card's first IPv4 stanza takes the new one.
-    let mut needs_fallback = !stanzas.iter().any(|(stanza, _)| is_ours(change, stanza))
-        && old.addresses != new.addresses;
+    let has_old_stanza = stanzas.iter().any(|(stanza, _)| has_old_settings(stanza, change));
+    let fallback = if has_old_stanza || old.addresses == new.addresses {
+        None
+    } else {
+        stanzas.iter().position(|(stanza, _)| !stanza.is_alias && stanza.family == "inet")
+    };
 
-    for (stanza, section) in &mut stanzas {
-        let is_fallback =
-            !stanza.is_alias && stanza.family == "inet" && std::mem::take(&mut needs_fallback);
-        if keeps_addresses || !(is_fallback || is_ours(change, stanza)) {
+    for (index, (stanza, section)) in stanzas.iter_mut().enumerate() {
+        let is_fallback = fallback == Some(index);
+        if keeps_addresses || !(is_fallback || has_old_settings(stanza, change)) {
             section.filter_map(|line| renumber_option(line, change));
             continue;
         }
 
         let successor = stanza.address.and_then(|address| change.successor(address));
-        let position = wanted.iter().position(|(address, _)| match address {
+        let position = new_stanzas.iter().position(|(address, _)| match address {
             _ if stanza.is_alias => false,
-            Some(address) if stanza.address.is_some() && !is_fallback => {
-                successor == Some(*address)
-            }
-            Some(address) => family(address.addr()) == stanza.family,
+            Some(net) if stanza.address.is_some() && !is_fallback => successor == Some(*net),
+            Some(net) => family(net.addr()) == stanza.family,
             None => stanza.family == "inet",
         });
-        let header = section.0.remove(0);
-        let (address, mut edited) = match position {
-            Some(position) => wanted.remove(position),
-            None => {
-                let header = String::from_utf8_lossy(&header).replace(&stanza.method, "manual");
-                (None, Lines(vec![header.into_bytes()]))
-            }
-        };
-        section.retain(|line| !is_replaced(line, address, change));
-        section.filter_map(|line| renumber_option(line, change));
-        // An alias stays, because a line with `auto` names it.
-        let has_options =
-            section.any(|line| !line.trim().is_empty() && !line.trim().starts_with('#'));
-        if position.is_none() && !stanza.is_alias && !has_options {
-            edited.0.clear();
-        }
-        section.0.splice(..0, edited.0);
+        let replacement = position.map(|position| new_stanzas.remove(position));
+        replace_stanza(section, stanza, replacement, change);
     }
 
+    // The addresses that replace none come last.
     if let Some((_, last)) = stanzas.last_mut() {
-        last.0.extend(wanted.into_iter().flat_map(|(_, stanza)| stanza.0));
+        last.0.extend(new_stanzas.into_iter().flat_map(|(_, stanza)| stanza.0));
+    }
+}
+
+/// Puts a result of [`render`] above the options that a stanza keeps. Without a replacement, the
+/// stanza gets the method `manual`, or is removed if nothing needs it.
+fn replace_stanza(
+    section: &mut Lines,
+    stanza: &Stanza,
+    replacement: Option<(Option<IpNet>, Lines)>,
+    change: &Renumbering<'_>,
+) {
+    let header = section.0.remove(0);
+    let address = replacement.as_ref().and_then(|(address, _)| *address);
+    section.retain(|line| !is_replaced(line, address, change));
+    section.filter_map(|line| renumber_option(line, change));
+
+    let has_options = section.any(|line| !line.trim().is_empty() && !line.trim().starts_with('#'));
+    if let Some((_, lines)) = replacement {
+        section.0.splice(..0, lines.0);
+    } else if has_options || stanza.is_alias {
+        // An alias stays, because a line with `auto` names it.
+        let header = String::from_utf8_lossy(&header).replace(&stanza.method, "manual");
+        section.0.insert(0, header.into_bytes());
     }
 }
 
 /// Returns whether the stanza was written for the card's former settings.
-fn is_ours(change: &Renumbering<'_>, stanza: &Stanza) -> bool {
+fn has_old_settings(stanza: &Stanza, change: &Renumbering<'_>) -> bool {
     match stanza.address {
         Some(address) => change.had(address),
         None => {
@@ -234,19 +258,18 @@ fn is_ours(change: &Renumbering<'_>, stanza: &Stanza) -> bool {
     }
 }
 
-/// Returns whether [`render`] has what an option says, for a stanza that gets `address`.
+/// Returns whether an option is obsolete in a stanza that gets `address` from [`render`].
 fn is_replaced(line: &str, address: Option<IpNet>, change: &Renumbering<'_>) -> bool {
     let mut words = Vec::from_iter(line.split_whitespace());
     words.retain(|word| !["-4", "-6"].contains(word));
     match words[..] {
         ["address" | "netmask", ..] => true,
-        ["network" | "broadcast", value] => !address
-            .zip(parse_address(value))
-            .is_some_and(|(net, ip)| [net.network(), net.broadcast()].contains(&ip)),
+        ["network" | "broadcast", value] => match (address, parse_address(value)) {
+            (Some(net), Some(ip)) => ip != net.network() && ip != net.broadcast(),
+            _ => true,
+        },
         ["gateway", value] => parse_address(value).is_some_and(|gateway| {
-            let is_link_local = matches!(gateway, IpAddr::V6(ip) if ip.is_unicast_link_local());
-            change.replaces_gateway(gateway)
-                || !address.is_some_and(|net| is_link_local || net.contains(&gateway))
+            change.replaces_gateway(gateway) || address.is_none_or(|net| !is_on_link(gateway, &net))
         }),
         // This is how Proxmox VE and `render` reach a gateway outside the subnet.
         [_, "ip", "route", _, gateway, "dev", _]
@@ -269,9 +292,13 @@ fn renumber_option(line: &str, change: &Renumbering<'_>) -> Option<String> {
         kept.extend(change.other_servers(servers).map(str::to_owned));
         return (!kept.is_empty()).then(|| format!("{start}dns-nameservers {}", kept.join(" ")));
     }
-    let is_dropped = address_in_command(line)
-        .is_some_and(|address| change.had(address) && change.successor(address).is_none());
-    (!is_dropped).then(|| change.apply_to(line))
+    if let Some(address) = address_in_command(line)
+        && change.had(address)
+        && change.successor(address).is_none()
+    {
+        return None;
+    }
+    Some(change.apply_to(line))
 }
 
 fn starts_other_card(line: &[u8]) -> bool {
@@ -297,7 +324,7 @@ fn without_card(lines: &[Vec<u8>], name: &str) -> Vec<Vec<u8>> {
         let keyword = words.first().copied().unwrap_or_default();
         let is_list = keyword == "auto" || keyword.starts_with("allow-");
         if starts_section(&text) {
-            is_in_stanza = stanza_name(&text) == Some(name);
+            is_in_stanza = word_after("iface", &text) == Some(name);
         }
 
         if is_list && words.contains(&name) {
@@ -312,13 +339,7 @@ fn without_card(lines: &[Vec<u8>], name: &str) -> Vec<Vec<u8>> {
     kept
 }
 
-/// Returns the card whose stanza a line begins.
-fn stanza_name(line: &str) -> Option<&str> {
-    let mut words = line.split_whitespace();
-    if words.next()? == "iface" { words.next() } else { None }
-}
-
-/// Keeps each DHCP client from replacing the servers in `resolv_conf`, or lets it if that is empty.
+/// Keeps each DHCP client from replacing the servers in `resolv_conf`. An empty text undoes that.
 pub(super) fn pin_resolver(files: &mut dyn GuestFiles, resolv_conf: &str) -> Result<()> {
     const DHCLIENT_HOOK: &str = "/etc/dhcp/dhclient-enter-hooks.d/peerage-dns";
     const DHCPCD_HEAD: &str = "/etc/resolv.conf.head";

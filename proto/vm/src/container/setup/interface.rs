@@ -22,6 +22,12 @@ pub(super) struct Interface {
     pub(super) dns: Vec<IpAddr>,
 }
 
+impl Interface {
+    pub(super) fn has_address(&self, address: IpAddr) -> bool {
+        self.addresses.iter().any(|net| net.addr() == address)
+    }
+}
+
 /// As in a VM, the first card has the fixed addresses, and all others use DHCP.
 pub(super) fn interfaces(spec: &ContainerSpec) -> Vec<Interface> {
     let mut interfaces = Vec::new();

@@ -22,6 +22,7 @@ pub(super) fn apply(
 ) -> Result<()> {
     let keys = settings.to_details().public_keys;
     let old_keys = old.map(|old| old.to_details().public_keys).unwrap_or_default();
+    // The current keys are removed too, so that adding them creates no duplicates.
     let mut removed = old.map(|old| settings.keys_revoked_since(old)).unwrap_or_default();
     removed.extend(old_keys.iter().chain(&keys).filter_map(|line| key_in_line(line)));
     if old.is_none_or(|old| settings.renews_keys(old)) && !removed.is_empty() {
@@ -67,8 +68,8 @@ fn set_password(files: &mut dyn GuestFiles, hash: &str) -> Result<bool> {
     let mut fields: Vec<&str> = text.split(':').collect();
     fields[1] = hash;
     // The date 0 would demand a new password at the next login.
-    if let Some(date @ &mut "0") = fields.get_mut(2) {
-        *date = "";
+    if fields.get(2) == Some(&"0") {
+        fields[2] = "";
     }
     *line = fields.join(":").into_bytes();
     lines.write(files, SHADOW, 0o640)?;

@@ -3,6 +3,9 @@
 //! cloud-init is not needed, and is turned off where an image has it. Unlike Proxmox VE, peerage
 //! writes a file only when its setting changes, so an edit inside the container lasts. The files are
 //! those of whatever programs the container has, whichever distribution it claims to be.
+//!
+//! `identity`, `login` and `network` each write one group of settings. `network` chooses between
+//! the back ends `networkd` and `ifupdown`, which both apply a `Renumbering` to existing files.
 
 mod identity;
 mod ifupdown;
@@ -135,6 +138,12 @@ fn check_bootable(files: &dyn GuestFiles) -> Result<()> {
     Ok(())
 }
 
+/// Returns the second word of a line whose first word is `keyword`.
+fn word_after<'l>(keyword: &str, line: &'l str) -> Option<&'l str> {
+    let mut words = line.split_whitespace();
+    if words.next()? == keyword { words.next() } else { None }
+}
+
 /// The lines of a file. Those that stay keep their bytes, which need not be UTF-8.
 #[derive(Default)]
 struct Lines(Vec<Vec<u8>>);
@@ -198,8 +207,11 @@ impl Lines {
     }
 
     fn write(&self, files: &mut dyn GuestFiles, path: &str, mode: u32) -> Result<()> {
-        let contents: Vec<u8> =
-            self.0.iter().flat_map(|line| [line, &b"\n"[..]].concat()).collect();
+        let mut contents = Vec::new();
+        for line in &self.0 {
+            contents.extend(line);
+            contents.push(b'\n');
+        }
         files.write(path, &contents, mode)
     }
 }

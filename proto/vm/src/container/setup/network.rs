@@ -6,7 +6,7 @@
 use ipnet::IpNet;
 
 use super::identity::sshd_configs;
-use super::interface::{Interface, Manager, interfaces};
+use super::interface::{Manager, interfaces};
 use super::renumbering::Renumbering;
 use super::{GuestFiles, ifupdown, networkd, resolver};
 use crate::Result;
@@ -18,9 +18,9 @@ pub(super) fn apply(
     spec: &ContainerSpec,
     warnings: &mut Vec<String>,
 ) -> Result<()> {
-    let wanted = interfaces(spec);
-    let former = old.map(interfaces).unwrap_or_default();
-    if wanted == former {
+    let new_cards = interfaces(spec);
+    let old_cards = old.map(interfaces).unwrap_or_default();
+    if new_cards == old_cards {
         return Ok(());
     }
     let Some(manager) = find_manager(files)? else {
@@ -32,26 +32,28 @@ pub(super) fn apply(
         return Ok(());
     };
 
-    for interface in former.iter().filter(|old| wanted.iter().all(|new| new.name != old.name)) {
+    let removed = old_cards.iter().filter(|old| new_cards.iter().all(|new| new.name != old.name));
+    for interface in removed {
         match manager {
             Manager::Networkd => networkd::remove(files, &interface.name)?,
             Manager::Ifupdown => ifupdown::remove(files, &interface.name)?,
         }
     }
-    for (position, new) in wanted.iter().enumerate().filter(|(_, new)| !former.contains(new)) {
-        let is_edited = match former.iter().find(|old| old.name == new.name) {
-            Some(old) => edit(files, manager, &Renumbering { old, new }, warnings)?,
-            None => false,
-        };
+    let changed = new_cards.iter().enumerate().filter(|(_, new)| !old_cards.contains(new));
+    for (position, new) in changed {
+        if let Some(old) = old_cards.iter().find(|old| old.name == new.name)
+            && edit(files, manager, &Renumbering { old, new }, warnings)?
+        {
+            continue;
+        }
         match manager {
-            _ if is_edited => {}
             Manager::Networkd => networkd::write(files, new, position)?,
             Manager::Ifupdown => ifupdown::write(files, new, position)?,
         }
     }
 
-    let Some(first) = wanted.first() else { return Ok(()) };
-    match former.first() {
+    let Some(first) = new_cards.first() else { return Ok(()) };
+    match old_cards.first() {
         Some(old) if old.dns == first.dns => Ok(()),
         Some(old) => resolver::change(files, manager, &old.dns, &first.dns, warnings),
         None if old.is_some() => resolver::change(files, manager, &[], &first.dns, warnings),
@@ -67,17 +69,17 @@ pub(super) fn drop_other_addresses(
 ) -> Result<()> {
     let Some(manager) = find_manager(files)? else { return Ok(()) };
     for new in interfaces(spec) {
-        let mut others = match manager {
+        let mut foreign_addresses = match manager {
             Manager::Networkd => networkd::read_addresses(files, &new.name)?,
             Manager::Ifupdown => ifupdown::read_addresses(files, &new.name)?,
         };
-        others.retain(|address| new.addresses.iter().all(|own| own.addr() != *address));
-        if others.is_empty() {
+        foreign_addresses.retain(|address| !new.has_address(*address));
+        if foreign_addresses.is_empty() {
             continue;
         }
 
-        let mut old = Interface::clone(&new);
-        for address in others {
+        let mut old = new.clone();
+        for address in foreign_addresses {
             warnings.push(format!("{} does not get the address {address} of its source", new.name));
             old.addresses.push(IpNet::from(address));
         }
@@ -86,7 +88,7 @@ pub(super) fn drop_other_addresses(
     Ok(())
 }
 
-/// Returns `false` if no file configures the card.
+/// Edits the files of a card in place. Returns `false` if no file configures it.
 fn edit(
     files: &mut dyn GuestFiles,
     manager: Manager,

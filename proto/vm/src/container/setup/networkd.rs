@@ -1,4 +1,7 @@
 //! Writes and edits the files of systemd-networkd (systemd.network(5)).
+//!
+//! A new card gets a file of its own. A change edits the card's files in two passes: [`renumber`]
+//! replaces or removes the old settings, and [`add_missing`] adds the new ones that are left.
 
 use std::net::IpAddr;
 
@@ -48,12 +51,12 @@ pub(super) fn enable(files: &mut dyn GuestFiles, program: &str) -> Result<bool> 
 }
 
 /// The first file that matches wins, so this name sorts before those of images and of netplan.
-fn own_path(name: &str) -> String {
+fn card_file(name: &str) -> String {
     format!("{DIR}/05-peerage-{name}.network")
 }
 
 pub(super) fn remove(files: &mut dyn GuestFiles, name: &str) -> Result<()> {
-    files.remove(&own_path(name))
+    files.remove(&card_file(name))
 }
 
 /// Writes the file of a new card.
@@ -83,7 +86,7 @@ pub(super) fn write(
     for gateway in &interface.gateways {
         lines.push(&route_section(*gateway));
     }
-    lines.write(files, &own_path(&interface.name), PUBLIC)?;
+    lines.write(files, &card_file(&interface.name), PUBLIC)?;
     enable(files, "systemd-networkd").map(drop)
 }
 
@@ -99,11 +102,21 @@ fn setting(line: &str) -> Option<(&str, &str)> {
 fn values(lines: &Lines, key: &str) -> Vec<String> {
     let mut values = Vec::new();
     for line in lines.texts() {
-        values.extend(
-            setting(&line).filter(|(name, _)| *name == key).map(|(_, value)| value.to_owned()),
-        );
+        if let Some((name, value)) = setting(&line)
+            && name == key
+        {
+            values.push(value.to_owned());
+        }
     }
     values
+}
+
+fn is_header(line: &str) -> bool {
+    line.trim_start().starts_with('[')
+}
+
+fn is_for_all_destinations(section: &Lines) -> bool {
+    values(section, "Destination").iter().all(|net| net.ends_with("/0"))
 }
 
 fn has_header(section: &Lines, header: &str) -> bool {
@@ -138,9 +151,7 @@ pub(super) fn edit(files: &mut dyn GuestFiles, change: &Renumbering<'_>) -> Resu
     let Some(main_path) = paths.first() else { return Ok(false) };
     for path in &paths {
         Lines::edit(files, path, |lines| {
-            let sections =
-                std::mem::take(lines).into_sections(|line| line.trim_start().starts_with('['));
-            for section in sections {
+            for section in std::mem::take(lines).into_sections(is_header) {
                 lines.0.extend(renumber(section, change).0);
             }
         })?;
@@ -155,10 +166,11 @@ pub(super) fn edit(files: &mut dyn GuestFiles, change: &Renumbering<'_>) -> Resu
 fn renumber(mut section: Lines, change: &Renumbering<'_>) -> Lines {
     let Renumbering { old, new } = change;
     let is_route = has_header(&section, "[Route]");
-    let is_default_route = values(&section, "Destination").iter().all(|net| net.ends_with("/0"));
     // A route of another table, or a fallback, is the owner's.
     let is_extra = ["Table", "Metric"].iter().any(|key| !values(&section, key).is_empty());
-    let replaces_route = is_default_route && !is_extra && old.gateways != new.gateways;
+    let replaces_route =
+        is_for_all_destinations(&section) && !is_extra && old.gateways != new.gateways;
+    // Such a section describes one item, and is removed together with it.
     let is_single_item = is_route || has_header(&section, "[Address]");
 
     let mut has_lost_item = false;
@@ -186,15 +198,13 @@ fn renumber(mut section: Lines, change: &Renumbering<'_>) -> Lines {
             }
             ("DHCP", _) if old.addresses.is_empty() != new.addresses.is_empty() => {
                 let has_ipv6 = ["yes", "true", "both", "ipv6", "v6"].contains(&value);
-                Some(format!(
-                    "DHCP={}",
-                    match (new.addresses.is_empty(), has_ipv6) {
-                        (true, true) => "yes",
-                        (true, false) => "ipv4",
-                        (false, true) => "ipv6",
-                        (false, false) => "no",
-                    }
-                ))
+                let mode = match (new.addresses.is_empty(), has_ipv6) {
+                    (true, true) => "yes",
+                    (true, false) => "ipv4",
+                    (false, true) => "ipv6",
+                    (false, false) => "no",
+                };
+                Some(format!("DHCP={mode}"))
             }
             _ if line.trim_start().starts_with(['#', ';']) => Some(line.to_owned()),
             _ => Some(change.apply_to(line)),
@@ -222,10 +232,13 @@ fn add_missing(lines: &mut Lines, change: &Renumbering<'_>, present: &[IpAddr]) 
     }
     if !settings.is_empty() {
         let header = lines.texts().position(|line| line.trim() == "[Network]");
-        let position = header.map(|header| header + 1).unwrap_or_else(|| {
-            lines.push("\n[Network]");
-            lines.0.len()
-        });
+        let position = match header {
+            Some(header) => header + 1,
+            None => {
+                lines.push("\n[Network]");
+                lines.0.len()
+            }
+        };
         lines.0.splice(position..position, settings.into_iter().map(String::into_bytes));
     }
 
@@ -236,10 +249,10 @@ fn add_missing(lines: &mut Lines, change: &Renumbering<'_>, present: &[IpAddr]) 
         lines.push("\n[DHCPv4]\nUseDNS=false");
     }
 
-    let sections = Lines(lines.0.clone()).into_sections(|line| line.trim_start().starts_with('['));
+    let sections = Lines(lines.0.clone()).into_sections(is_header);
     for gateway in new.gateways.iter().filter(|gateway| !old.gateways.contains(gateway)) {
         let is_present = sections.iter().any(|section| {
-            values(section, "Destination").iter().all(|net| net.ends_with("/0"))
+            is_for_all_destinations(section)
                 && values(section, "Gateway").contains(&gateway.to_string())
         });
         if !is_present {

@@ -1,4 +1,7 @@
 //! The change of one card's settings, as an edit of the files that have the old ones.
+//!
+//! The *successor* of an old address, gateway or DNS server is the new one that takes its place. A
+//! line that names the old one is rewritten, so that whatever else it says is kept.
 
 use std::net::IpAddr;
 
@@ -17,7 +20,7 @@ pub(super) struct Renumbering<'r> {
 impl Renumbering<'_> {
     /// Returns whether the card had this address.
     pub(super) fn had(&self, address: IpAddr) -> bool {
-        self.old.addresses.iter().any(|old| old.addr() == address)
+        self.old.has_address(address)
     }
 
     /// Returns the new address that takes the place of an old one.
@@ -94,27 +97,30 @@ impl Renumbering<'_> {
     /// Edits the files that name the container's own address, other than those of its network manager.
     pub(super) fn apply_to_services(&self, files: &mut dyn GuestFiles) -> Result<()> {
         Lines::edit(files, "/etc/hosts", |lines| {
-            lines.filter_map(|line| {
-                let word = line.split_whitespace().next().unwrap_or_default();
-                let Some(old) = word.parse().ok().filter(|address| self.had(*address)) else {
-                    return Some(line.to_owned());
-                };
-                let new = self
-                    .successor(old)
-                    .map_or(OWN_ADDRESS.to_owned(), |net| net.addr().to_string());
-                Some(line.replacen(word, &new, 1))
-            });
+            lines.filter_map(|line| Some(self.apply_to_hosts(line)))
         })?;
         for path in sshd_configs(files)? {
             Lines::edit(files, &path, |lines| {
-                lines.filter_map(|line| {
-                    let is_listen =
-                        line.trim_start().to_ascii_lowercase().starts_with("listenaddress");
-                    Some(if is_listen { self.apply_to(line) } else { line.to_owned() })
-                });
+                lines.filter_map(|line| Some(self.apply_to_sshd(line)))
             })?;
         }
         Ok(())
+    }
+
+    fn apply_to_hosts(&self, line: &str) -> String {
+        let word = line.split_whitespace().next().unwrap_or_default();
+        let Some(old) = word.parse().ok().filter(|address| self.had(*address)) else {
+            return line.to_owned();
+        };
+        match self.successor(old) {
+            Some(net) => line.replacen(word, &net.addr().to_string(), 1),
+            None => line.replacen(word, OWN_ADDRESS, 1),
+        }
+    }
+
+    fn apply_to_sshd(&self, line: &str) -> String {
+        let is_listen = line.trim_start().to_ascii_lowercase().starts_with("listenaddress");
+        if is_listen { self.apply_to(line) } else { line.to_owned() }
     }
 }
 

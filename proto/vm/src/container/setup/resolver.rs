@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use super::interface::Manager;
-use super::{GuestFiles, Lines, PUBLIC, ifupdown, networkd};
+use super::{GuestFiles, Lines, PUBLIC, ifupdown, networkd, word_after};
 use crate::Result;
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -32,7 +32,8 @@ pub(super) fn change(
     warnings: &mut Vec<String>,
 ) -> Result<()> {
     let mut lines = Lines::read(files, RESOLV_CONF)?;
-    let is_generated = lines.0.is_empty() || lines.any(|line| server_in(line) == Some(STUB));
+    let uses_stub = lines.any(|line| word_after("nameserver", line) == Some(STUB));
+    let is_generated = lines.0.is_empty() || uses_stub;
     if manager == Manager::Networkd
         && (is_generated || new.is_empty())
         && networkd::has_resolved(files)
@@ -40,18 +41,13 @@ pub(super) fn change(
         return set_up(files, manager, new, warnings);
     }
 
-    let position = lines.texts().position(|line| server_in(&line).is_some());
+    let position = lines.texts().position(|line| word_after("nameserver", &line).is_some());
     let position = position.unwrap_or(lines.0.len());
-    lines.retain(|line| match server_in(line).map(str::parse) {
-        Some(Ok(server)) => !old.is_empty() && !old.contains(&server) && !new.contains(&server),
-        _ => true,
+    lines.retain(|line| {
+        let Some(Ok(server)) = word_after("nameserver", line).map(str::parse) else { return true };
+        !old.is_empty() && !old.contains(&server) && !new.contains(&server)
     });
     write(files, manager, lines, position, new, warnings)
-}
-
-fn server_in(line: &str) -> Option<&str> {
-    let mut words = line.split_whitespace();
-    if words.next()? == "nameserver" { words.next() } else { None }
 }
 
 /// Writes `lines`, with the servers at `position`.

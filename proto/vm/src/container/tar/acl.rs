@@ -9,7 +9,14 @@ pub enum AccountKind {
     Group,
 }
 
+// The version of the attribute, and the tags of its entries (`posix_acl.h` of Linux).
 const VERSION: u32 = 2;
+const USER_OBJ: u16 = 0x01;
+const USER: u16 = 0x02;
+const GROUP_OBJ: u16 = 0x04;
+const GROUP: u16 = 0x08;
+const MASK: u16 = 0x10;
+const OTHER: u16 = 0x20;
 const NO_ID: u32 = u32::MAX;
 
 /// Parses entries such as `group:adm:r-x`, which newlines or commas separate. `look_up` returns the
@@ -32,12 +39,12 @@ pub(super) fn parse(
         // star and bsdtar add the ID.
         let given_id = fields.next().unwrap_or(name).parse::<u32>().ok();
         let (tag, id) = match (class, name) {
-            ("user" | "u", "") => (0x01, Some(NO_ID)),
-            ("user" | "u", _) => (0x02, given_id.or_else(|| look_up(AccountKind::User, name))),
-            ("group" | "g", "") => (0x04, Some(NO_ID)),
-            ("group" | "g", _) => (0x08, given_id.or_else(|| look_up(AccountKind::Group, name))),
-            ("mask" | "m", _) => (0x10, Some(NO_ID)),
-            ("other" | "o", _) => (0x20, Some(NO_ID)),
+            ("user" | "u", "") => (USER_OBJ, Some(NO_ID)),
+            ("user" | "u", _) => (USER, given_id.or_else(|| look_up(AccountKind::User, name))),
+            ("group" | "g", "") => (GROUP_OBJ, Some(NO_ID)),
+            ("group" | "g", _) => (GROUP, given_id.or_else(|| look_up(AccountKind::Group, name))),
+            ("mask" | "m", _) => (MASK, Some(NO_ID)),
+            ("other" | "o", _) => (OTHER, Some(NO_ID)),
             _ => return None,
         };
         if let Some(id) = id {

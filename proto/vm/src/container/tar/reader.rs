@@ -13,7 +13,7 @@ use super::{
     ACL_ACCESS, ACL_DEFAULT, ATTRIBUTE_PREFIX, BLOCK_BYTES, EXTENTS_MAX, Entry, EntryKind, Extent,
     padding,
 };
-use crate::archive_error::ArchiveError;
+use crate::archive_error::{ArchiveError, require};
 
 /// Maximum size of the extended headers of one entry, in bytes.
 const EXTENSION_BYTES_MAX: u64 = 1 << 20;
@@ -57,6 +57,7 @@ impl<R: Read> TarReader<R> {
         loop {
             let Some(header) = self.next_header()? else { return Ok(None) };
             let entry_type = header.entry_type();
+            // These are pax's local and global headers, and GNU's long name, long link and label.
             let is_extension = matches!(entry_type.as_byte(), b'x' | b'g' | b'L' | b'K' | b'V');
             if !is_extension {
                 return self.read_entry(&header, &records).map(Some);
@@ -64,9 +65,7 @@ impl<R: Read> TarReader<R> {
 
             self.begin_data(header.entry_size()?);
             extension_bytes = extension_bytes.saturating_add(self.data_bytes);
-            if extension_bytes > EXTENSION_BYTES_MAX {
-                return Err(ArchiveError::TooLarge.into());
-            }
+            require(extension_bytes <= EXTENSION_BYTES_MAX, ArchiveError::TooLarge)?;
             let mut data = Vec::new();
             self.read_to_end(&mut data)?;
             let name = data.split(|byte| *byte == 0).next().unwrap_or_default().to_vec();
@@ -95,9 +94,7 @@ impl<R: Read> TarReader<R> {
         // The field of the checksum counts as spaces.
         block[148..156].fill(b' ');
         let sum: u32 = block.iter().map(|byte| u32::from(*byte)).sum();
-        if header.cksum().ok() != Some(sum) {
-            return Err(ArchiveError::Checksum.into());
-        }
+        require(header.cksum().ok() == Some(sum), ArchiveError::Checksum)?;
         Ok(Some(header))
     }
 
@@ -147,18 +144,19 @@ impl<R: Read> TarReader<R> {
 
     /// Reads the map of a sparse file, after which its data follows.
     fn begin_file(&mut self, header: &Header, records: &Records) -> io::Result<EntryKind> {
-        let stored_bytes = match number(records, "size")? {
+        let stored_bytes = match record_number(records, "size")? {
             Some(bytes) => bytes,
             None => header.entry_size()?,
         };
         self.begin_data(stored_bytes);
-        let (size, numbers) = if header.entry_type() == EntryType::GNUSparse {
+        // The map alternates between the offset and the length of an extent.
+        let (size, map) = if header.entry_type() == EntryType::GNUSparse {
             (header.size()?, self.read_old_map(header)?)
-        } else if let Some(size) = number(records, "GNU.sparse.realsize")? {
+        } else if let Some(size) = record_number(records, "GNU.sparse.realsize")? {
             (size, self.read_map()?)
-        } else if let Some(size) = number(records, "GNU.sparse.size")? {
-            let map = records.get(&b"GNU.sparse.map"[..]).ok_or(ArchiveError::Header)?;
-            (size, map.split(|byte| *byte == b',').map(parse_number).collect::<io::Result<_>>()?)
+        } else if let Some(size) = record_number(records, "GNU.sparse.size")? {
+            let list = records.get(&b"GNU.sparse.map"[..]).ok_or(ArchiveError::Header)?;
+            (size, list.split(|byte| *byte == b',').map(parse_number).collect::<io::Result<_>>()?)
         } else {
             (stored_bytes, vec![0, stored_bytes])
         };
@@ -166,20 +164,18 @@ impl<R: Read> TarReader<R> {
         let mut extents = Vec::new();
         let mut end = 0;
         let mut total = 0;
-        for &[offset, length] in numbers.as_chunks().0 {
-            let extent = Extent { offset, length };
-            if extent.offset < end || extent.offset > size || extent.length > size - extent.offset {
-                return Err(ArchiveError::Position.into());
-            }
-            end = extent.offset + extent.length;
-            total += extent.length;
-            if extent.length > 0 {
-                extents.push(extent);
+        for &[offset, length] in map.as_chunks().0 {
+            require(
+                (end..=size).contains(&offset) && length <= size - offset,
+                ArchiveError::Position,
+            )?;
+            end = offset + length;
+            total += length;
+            if length > 0 {
+                extents.push(Extent { offset, length });
             }
         }
-        if total != self.data_bytes {
-            return Err(ArchiveError::Header.into());
-        }
+        require(total == self.data_bytes, ArchiveError::Header)?;
         Ok(EntryKind::File { size, extents })
     }
 
@@ -199,10 +195,9 @@ impl<R: Read> TarReader<R> {
                 }
                 numbers.push(parse_number(&digits)?);
                 digits.clear();
-                if numbers[0] > EXTENTS_MAX as u64 + 1 {
-                    return Err(ArchiveError::TooLarge.into());
-                }
-                if numbers.len() as u64 == 1 + 2 * numbers[0] {
+                let extent_count = numbers[0];
+                require(extent_count <= EXTENTS_MAX as u64 + 1, ArchiveError::TooLarge)?;
+                if numbers.len() as u64 == 1 + 2 * extent_count {
                     return Ok(numbers.split_off(1));
                 }
             }
@@ -257,7 +252,7 @@ fn record(records: &Records, key: &str) -> Option<Vec<u8>> {
 }
 
 fn owner_id(records: &Records, key: &str, fallback: io::Result<u64>) -> io::Result<u32> {
-    let id = number(records, key)?.unwrap_or(fallback.unwrap_or_default());
+    let id = record_number(records, key)?.unwrap_or(fallback.unwrap_or_default());
     // chown(2) takes the largest number for "unchanged".
     u32::try_from(id).ok().filter(|id| *id != u32::MAX).ok_or(ArchiveError::Header.into())
 }
@@ -269,9 +264,7 @@ impl<R: Read> Read for TarReader<R> {
             return Ok(0);
         }
         let length = self.input.read(&mut buffer[..wanted])?;
-        if length == 0 {
-            return Err(ArchiveError::Truncated.into());
-        }
+        require(length > 0, ArchiveError::Truncated)?;
         self.data_bytes -= length as u64;
         Ok(length)
     }
@@ -281,10 +274,7 @@ fn add_old_extents(extents: &[GnuSparseHeader], numbers: &mut Vec<u64>) -> io::R
     for extent in extents.iter().filter(|extent| !extent.is_empty()) {
         numbers.extend([extent.offset()?, extent.length()?]);
     }
-    if numbers.len() > 2 * (EXTENTS_MAX + 1) {
-        return Err(ArchiveError::TooLarge.into());
-    }
-    Ok(())
+    require(numbers.len() <= 2 * (EXTENTS_MAX + 1), ArchiveError::TooLarge)
 }
 
 /// Parses records of the form `LENGTH KEYWORD=VALUE\n`, whose length includes itself.
@@ -300,7 +290,7 @@ fn parse_records(mut data: &[u8], records: &mut Records) -> Option<()> {
     Some(())
 }
 
-fn number(records: &Records, key: &str) -> io::Result<Option<u64>> {
+fn record_number(records: &Records, key: &str) -> io::Result<Option<u64>> {
     records.get(key.as_bytes()).map(|text| parse_number(text)).transpose()
 }
 

@@ -39,7 +39,8 @@ impl<W: Write> TarWriter<W> {
         match &entry.kind {
             EntryKind::File { size, extents } => {
                 data_bytes = extents.iter().map(|extent| extent.length).sum();
-                if data_bytes != *size {
+                let is_sparse = data_bytes != *size;
+                if is_sparse {
                     map = sparse_map(*size, extents);
                     add_record(&mut records, b"GNU.sparse.major", b"1");
                     add_record(&mut records, b"GNU.sparse.minor", b"0");
@@ -59,6 +60,8 @@ impl<W: Write> TarWriter<W> {
         if stored_bytes > SIZE_MAX {
             add_record(&mut records, b"size", stored_bytes.to_string().as_bytes());
         }
+
+        // A value that exceeds its field is clamped here, and is complete in the records.
         header.set_mode(entry.mode);
         header.set_uid(entry.uid.min(ID_MAX).into());
         header.set_gid(entry.gid.min(ID_MAX).into());

@@ -2,7 +2,7 @@
 
 use roxmltree::Node;
 
-use super::document::{all, attribute, child_text, first};
+use super::document::{attribute, child_text, find_all, find_first};
 use super::{CD_DRIVE, DISK, DVD_DRIVE, NIC, Translation, resource_type};
 
 /// One entry of a boot order.
@@ -43,13 +43,14 @@ impl<'a> Translation<'a, '_> {
 
     fn boot_entries(&self) -> Vec<BootEntry<'a>> {
         let mut entries = Vec::new();
-        for section in all(self.system, "BootOrderSection") {
+        for section in find_all(self.system, "BootOrderSection") {
             let kind = attribute(section, "type").unwrap_or_default();
             entries.push(BootEntry { kind, instance: attribute(section, "instanceId") });
         }
         // VirtualBox writes its entries in the order of their positions.
-        let boot = first(self.system, "Machine").and_then(|machine| first(machine, "Boot"));
-        for order in boot.into_iter().flat_map(|boot| all(boot, "Order")) {
+        let boot =
+            find_first(self.system, "Machine").and_then(|machine| find_first(machine, "Boot"));
+        for order in boot.into_iter().flat_map(|boot| find_all(boot, "Order")) {
             let kind = attribute(order, "device").unwrap_or_default();
             entries.push(BootEntry { kind, instance: None });
         }

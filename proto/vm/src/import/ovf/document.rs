@@ -43,30 +43,22 @@ pub(super) fn parse_document(text: &str) -> Result<Document<'_>> {
     }
 }
 
+/// Scans the tags before the parser sees them, because that has no limits of its own.
 fn check_limits(mut text: &str) -> Result<()> {
     if text.matches("xmlns").count() > NAMESPACES_MAX {
         fail!(Invalid, "the OVF descriptor declares more than {NAMESPACES_MAX} namespaces");
     }
     let mut depth = 0_usize;
     while let Some((_, tag)) = text.split_once('<') {
+        // Comments, CDATA and processing instructions contain no markup.
         let mut opaque = [("!--", "-->"), ("![CDATA[", "]]>"), ("?", "?>")].into_iter();
         if let Some((start, end)) = opaque.find(|(start, _)| tag.starts_with(start)) {
             text = tag[start.len()..].split_once(end).unwrap_or_default().1;
             continue;
         }
 
-        let mut quote = None;
-        let mut attributes = 0;
-        let end = tag.find(|c| {
-            match quote {
-                None if c == '"' || c == '\'' => quote = Some(c),
-                None if c == '=' => attributes += 1,
-                Some(open) if c == open => quote = None,
-                _ => {}
-            }
-            c == '>' && quote.is_none()
-        });
-        let (inside, rest) = tag.split_at(end.unwrap_or(tag.len()));
+        let (length, attributes) = measure_tag(tag);
+        let (inside, rest) = tag.split_at(length);
         if inside.starts_with('/') {
             depth = depth.saturating_sub(1);
         } else if !inside.ends_with('/') {
@@ -86,16 +78,36 @@ fn check_limits(mut text: &str) -> Result<()> {
     Ok(())
 }
 
+/// Returns the length of a tag up to its `>`, and the number of its attributes.
+fn measure_tag(tag: &str) -> (usize, usize) {
+    let mut quote = None;
+    let mut attributes = 0;
+    for (offset, c) in tag.char_indices() {
+        match (quote, c) {
+            (None, '>') => return (offset, attributes),
+            (None, '"' | '\'') => quote = Some(c),
+            (None, '=') => attributes += 1,
+            (Some(open), _) if c == open => quote = None,
+            _ => {}
+        }
+    }
+    (tag.len(), attributes)
+}
+
 /// Returns the elements with this name at or below `node`.
-pub(super) fn all<'a, 'x>(
+pub(super) fn find_all<'a, 'x>(
     node: Node<'a, 'x>,
     name: &'static str,
 ) -> impl Iterator<Item = Node<'a, 'x>> {
     node.descendants().filter(move |node| node.tag_name().name() == name)
 }
 
-pub(super) fn first<'a, 'x>(node: Node<'a, 'x>, name: &'static str) -> Option<Node<'a, 'x>> {
-    all(node, name).next()
+pub(super) fn find_first<'a, 'x>(node: Node<'a, 'x>, name: &'static str) -> Option<Node<'a, 'x>> {
+    find_all(node, name).next()
+}
+
+pub(super) fn first_text<'a>(node: Node<'a, '_>, name: &'static str) -> Option<&'a str> {
+    find_first(node, name)?.text()
 }
 
 pub(super) fn attribute<'a>(node: Node<'a, '_>, name: &str) -> Option<&'a str> {

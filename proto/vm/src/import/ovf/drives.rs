@@ -9,7 +9,7 @@ use peerage_guest::vm::hardware::ScsiController;
 use peerage_guest::vm::{ByteSize, Difference, Firmware};
 use roxmltree::Node;
 
-use super::document::{all, attribute, child_text, to_bytes};
+use super::document::{attribute, child_text, find_all, to_bytes};
 use super::{CD_DRIVE, DISK, DVD_DRIVE, IDE_CONTROLLER, Translation, resource_type, subtype};
 use crate::import::{ForeignCd, ForeignDisk};
 use crate::models::DiskBus;
@@ -20,21 +20,10 @@ use crate::{Result, fail};
 impl<'a, 'x> Translation<'a, 'x> {
     /// Returns the index of the disk that each file fills.
     pub(super) fn read_drives(&mut self) -> Result<BTreeMap<String, usize>> {
-        // The first disk is on the kind of controller that the descriptor uses first.
-        let listed = self.items_of(&[DISK]);
-        let mut disks = listed.clone();
-        disks.sort_by_cached_key(|disk| {
-            let kind = self.controller_of(*disk).map(resource_type);
-            let rank = listed
-                .iter()
-                .position(|other| self.controller_of(*other).map(resource_type) == kind);
-            (rank, self.controller_number(*disk), child_text(*disk, "Parent"), unit_of(*disk))
-        });
-
         let mut files = BTreeMap::new();
-        for (number, item) in disks.into_iter().enumerate() {
+        for (number, item) in self.ordered_disks().into_iter().enumerate() {
             let key = format!("disk{number}");
-            if !self.keeps(&key) {
+            if !self.register_device(&key) {
                 continue;
             }
             let (size, file) = self.find_disk(&key, item)?;
@@ -58,15 +47,27 @@ impl<'a, 'x> Translation<'a, 'x> {
         Ok(files)
     }
 
+    /// Returns the disks by controller and unit. The kind of controller that is used first leads.
+    fn ordered_disks(&self) -> Vec<Node<'a, 'x>> {
+        let mut disks = self.items_of(&[DISK]);
+        let kinds: Vec<_> = disks.iter().map(|disk| self.controller_type(*disk)).collect();
+        disks.sort_by_cached_key(|&disk| {
+            let rank = kinds.iter().position(|kind| *kind == self.controller_type(disk));
+            (rank, self.controller_number(disk), child_text(disk, "Parent"), unit_of(disk))
+        });
+        disks
+    }
+
     /// Returns the size of a disk, and the name of its file. A disk without one is empty.
     fn find_disk(&self, key: &str, item: Node<'_, '_>) -> Result<(ByteSize, Option<String>)> {
+        // The item refers to a `<Disk>`, and that to a `<File>`.
         let id = child_text(item, "HostResource").and_then(|path| path.rsplit('/').next());
         let disk = id.and_then(|id| self.find_element("Disk", "diskId", id));
-        let reference =
-            disk.and_then(|disk| attribute(disk, "fileRef")).filter(|id| !id.is_empty());
-        let file = reference.and_then(|id| attribute(self.find_element("File", "id", id)?, "href"));
-        let standalone = disk.filter(|disk| attribute(*disk, "parentRef").is_none());
-        let Some(disk) = standalone.filter(|_| reference.is_some() == file.is_some()) else {
+        let file_id = disk.and_then(|disk| attribute(disk, "fileRef")).filter(|id| !id.is_empty());
+        let file = file_id.and_then(|id| attribute(self.find_element("File", "id", id)?, "href"));
+        let lacks_file = file_id.is_some() && file.is_none();
+        let Some(disk) = disk.filter(|disk| !lacks_file && attribute(*disk, "parentRef").is_none())
+        else {
             fail!(
                 Invalid,
                 "the OVA does not have all of {key}: export the VM again, or add --drop {key}"
@@ -75,9 +76,8 @@ impl<'a, 'x> Translation<'a, 'x> {
 
         // The size of an empty disk can be a property, as in `${size}`.
         let mut capacity = attribute(disk, "capacity").unwrap_or_default();
-        if let Some(property) =
-            self.find_element("Property", "key", capacity.trim_matches(['$', '{', '}']))
-        {
+        let property_key = capacity.trim_matches(['$', '{', '}']);
+        if let Some(property) = self.find_element("Property", "key", property_key) {
             capacity = attribute(property, "value").unwrap_or_default();
         }
         let size =
@@ -91,12 +91,16 @@ impl<'a, 'x> Translation<'a, 'x> {
         name: &str,
         wanted: &str,
     ) -> Option<Node<'a, 'x>> {
-        all(self.envelope, element).find(|node| attribute(*node, name) == Some(wanted))
+        find_all(self.envelope, element).find(|node| attribute(*node, name) == Some(wanted))
     }
 
     fn controller_of(&self, drive: Node<'_, '_>) -> Option<Node<'a, 'x>> {
         let parent = child_text(drive, "Parent");
         self.items.iter().copied().find(|other| child_text(*other, "InstanceID") == parent)
+    }
+
+    fn controller_type(&self, drive: Node<'_, '_>) -> Option<&'a str> {
+        self.controller_of(drive).map(resource_type)
     }
 
     /// Returns the number of a drive's controller among those of its kind. For IDE, that is the channel.
@@ -106,12 +110,10 @@ impl<'a, 'x> Translation<'a, 'x> {
     }
 
     fn choose_bus(&mut self, key: &str, item: Node<'_, '_>) -> DiskBus {
-        let controller = self.controller_of(item);
-        let model = controller.map(subtype).unwrap_or_default();
+        let is_ide = self.controller_type(item) == Some(IDE_CONTROLLER);
+        let model = self.controller_of(item).map(subtype).unwrap_or_default();
         let platform = &mut self.vm.platform;
-        if controller.map(resource_type) == Some(IDE_CONTROLLER)
-            && platform.firmware != Firmware::UefiSecure
-        {
+        if is_ide && platform.firmware != Firmware::UefiSecure {
             return DiskBus::Ide;
         }
         if model == "virtualscsi" && platform.firmware == Firmware::Bios {
@@ -122,14 +124,8 @@ impl<'a, 'x> Translation<'a, 'x> {
             return DiskBus::Scsi;
         }
         if !model.contains("ahci") {
-            self.vm.note(
-                Difference::visible(
-                    key,
-                    model,
-                    "the guest boots only if it has a driver for the new controller",
-                )
-                .replaced_by(DiskBus::Sata),
-            );
+            let effect = "the guest boots only if it has a driver for the new controller";
+            self.vm.note(Difference::visible(key, model, effect).replaced_by(DiskBus::Sata));
         }
         DiskBus::Sata
     }
@@ -153,15 +149,12 @@ impl<'a, 'x> Translation<'a, 'x> {
     fn read_cds(&mut self, bus: DiskBus) {
         for (number, item) in self.items_of(&[CD_DRIVE, DVD_DRIVE]).into_iter().enumerate() {
             let key = format!("cdrom{number}");
-            if !self.keeps(&key) {
+            if !self.register_device(&key) {
                 continue;
             }
             if let Some(image) = child_text(item, "HostResource") {
-                self.vm.note(Difference::visible(
-                    &key,
-                    image,
-                    "the CD drive is empty: `peerage guest set --set-cd` inserts an image",
-                ));
+                let effect = "the CD drive is empty: `peerage guest set --set-cd` inserts an image";
+                self.vm.note(Difference::visible(&key, image, effect));
             }
             let port = DrivePort { port: self.free_port(&bus, item), bus: bus.clone() };
             self.boot_devices.push((item, key.clone()));

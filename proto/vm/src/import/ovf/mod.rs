@@ -1,6 +1,7 @@
 //! Translates the descriptor of an OVA (DMTF DSP0243), with the extensions of VMware and VirtualBox.
 //!
-//! QEMU cannot be their machine. The VM gets the devices for which its guest most likely has drivers.
+//! QEMU cannot emulate their machines, so the VM gets the devices for which its guest most likely
+//! has drivers. An *item* is a device in the descriptor, and its *key* the name that `--drop` takes.
 
 mod boot_order;
 mod document;
@@ -15,7 +16,9 @@ use peerage_guest::vm::{ByteSize, Difference, Firmware, OsType, printable};
 use roxmltree::Node;
 
 pub use self::document::{DESCRIPTOR_BYTES_MAX, decode_document};
-use self::document::{all, attribute, child_text, first, parse_document, to_bytes};
+use self::document::{
+    attribute, child_text, find_all, find_first, first_text, parse_document, to_bytes,
+};
 use super::ForeignVm;
 use crate::{Result, fail, fail_at};
 
@@ -37,6 +40,19 @@ const DISK: &str = "17";
 const OTHER_CONTROLLER: &str = "20";
 const USB_CONTROLLER: &str = "23";
 const GRAPHICS: &str = "24";
+const KNOWN_TYPES: [&str; 11] = [
+    PROCESSOR,
+    MEMORY,
+    IDE_CONTROLLER,
+    SCSI_CONTROLLER,
+    NIC,
+    CD_DRIVE,
+    DVD_DRIVE,
+    DISK,
+    OTHER_CONTROLLER,
+    USB_CONTROLLER,
+    GRAPHICS,
+];
 
 /// The VM in a descriptor.
 #[derive(Debug, Clone)]
@@ -67,11 +83,9 @@ struct Translation<'a, 'x> {
 pub fn translate(text: &str, member: Option<&str>, dropped: &[String]) -> Result<OvfVm> {
     let document = parse_document(text)?;
     let envelope = document.root_element();
-    let systems: Vec<_> = all(envelope, "VirtualSystem").take(ITEMS_MAX).collect();
-    let ids: Vec<String> = systems
-        .iter()
-        .map(|system| printable(attribute(*system, "id").unwrap_or_default()))
-        .collect();
+    let systems: Vec<_> = find_all(envelope, "VirtualSystem").take(ITEMS_MAX).collect();
+    let ids = systems.iter().map(|system| attribute(*system, "id").unwrap_or_default());
+    let ids: Vec<String> = ids.map(printable).collect();
     if systems.is_empty() {
         fail!(Invalid, "the OVF descriptor has no VM: export the VM again, as OVF 1.0 or 2.0");
     }
@@ -80,14 +94,13 @@ pub fn translate(text: &str, member: Option<&str>, dropped: &[String]) -> Result
     };
     let system = systems[position];
 
-    let notes = first(system, "Annotation").and_then(|node| node.text()).unwrap_or_default();
+    let notes = first_text(system, "Annotation").unwrap_or_default();
     let mut vm = ForeignVm::new(child_text(system, "Name").unwrap_or(&ids[position]), notes);
     if ids.len() > 1 {
         vm.summary.members = ids;
     }
-    let former =
-        first(system, "VirtualSystemType").and_then(|node| node.text()).unwrap_or_default();
-    vm.note(Difference::visible("machine", former, ANOTHER_COMPUTER));
+    let system_type = first_text(system, "VirtualSystemType").unwrap_or_default();
+    vm.note(Difference::visible("machine", system_type, ANOTHER_COMPUTER));
 
     let items = default_items(envelope, system)?;
     let mut translation = Translation {
@@ -116,15 +129,14 @@ fn default_items<'a, 'x>(
     envelope: Node<'a, 'x>,
     system: Node<'a, 'x>,
 ) -> Result<Vec<Node<'a, 'x>>> {
-    let marked =
-        all(envelope, "Configuration").find(|node| attribute(*node, "default") == Some("true"));
-    let default =
-        marked.or(first(envelope, "Configuration")).and_then(|node| attribute(node, "id"));
-    let items: Vec<_> = first(system, "VirtualHardwareSection")
-        .iter()
-        .flat_map(Node::children)
-        .filter(|item| is_in_configuration(default, item))
-        .collect();
+    let mut configurations = find_all(envelope, "Configuration");
+    let marked = configurations.find(|node| attribute(*node, "default") == Some("true"));
+    let default = marked.or(find_first(envelope, "Configuration"));
+    let default_id = default.and_then(|node| attribute(node, "id"));
+
+    let hardware = find_first(system, "VirtualHardwareSection");
+    let mut items: Vec<_> = hardware.iter().flat_map(Node::children).collect();
+    items.retain(|item| is_in_configuration(default_id, item));
     if items.len() > ITEMS_MAX {
         fail!(Invalid, "the OVF descriptor has more than {ITEMS_MAX} devices");
     }
@@ -152,25 +164,26 @@ impl<'a, 'x> Translation<'a, 'x> {
     }
 
     /// Records the key of a device, and returns whether the user keeps that device.
-    fn keeps(&mut self, key: &str) -> bool {
+    fn register_device(&mut self, key: &str) -> bool {
         self.keys.push(key.to_owned());
         self.dropped.iter().all(|dropped| dropped != key)
     }
 
     fn vmware_setting(&self, key: &str) -> Option<&'a str> {
-        let mut settings = all(self.system, "Config").chain(all(self.system, "ExtraConfig"));
+        let mut settings =
+            find_all(self.system, "Config").chain(find_all(self.system, "ExtraConfig"));
         attribute(settings.find(|node| attribute(*node, "key") == Some(key))?, "value")
     }
 
     fn virtualbox_setting(&self, element: &'static str, name: &str) -> Option<&'a str> {
-        attribute(first(first(self.system, "Machine")?, element)?, name)
+        attribute(find_first(find_first(self.system, "Machine")?, element)?, name)
     }
 
     fn read_platform(&mut self) -> Result<()> {
         if let Some(processor) = self.items_of(&[PROCESSOR]).pop() {
             let cores = positive_number(processor, "VirtualQuantity").unwrap_or(1);
             // VMware's default is a socket for each core, and VirtualBox has only one socket.
-            let default = if first(self.system, "Machine").is_some() { cores } else { 1 };
+            let default = if find_first(self.system, "Machine").is_some() { cores } else { 1 };
             let per_socket = positive_number(processor, "CoresPerSocket").unwrap_or(default);
             self.vm.platform.cores = cores;
             self.vm.platform.settings.sockets =
@@ -178,20 +191,11 @@ impl<'a, 'x> Translation<'a, 'x> {
         }
         if let Some(memory) = self.items_of(&[MEMORY]).pop() {
             let quantity = child_text(memory, "VirtualQuantity").unwrap_or_default();
-            self.vm.platform.memory = ByteSize(to_bytes(
-                quantity,
-                child_text(memory, "AllocationUnits").unwrap_or("MB"),
-            )?);
+            let unit = child_text(memory, "AllocationUnits").unwrap_or("MB");
+            self.vm.platform.memory = ByteSize(to_bytes(quantity, unit)?);
         }
 
-        let descriptions = all(self.system, "OperatingSystemSection").flat_map(|section| {
-            [
-                attribute(section, "osType"),
-                child_text(section, "OSType"),
-                child_text(section, "Description"),
-            ]
-        });
-        if descriptions.flatten().any(|text| text.starts_with("win") || text.contains("Windows")) {
+        if find_all(self.system, "OperatingSystemSection").any(names_windows) {
             self.vm.platform.os = OsType::Windows;
         }
         if self.virtualbox_setting("RTC", "localOrUTC") == Some("UTC") {
@@ -210,24 +214,19 @@ impl<'a, 'x> Translation<'a, 'x> {
         let kind = self.vmware_setting("firmware").or(self.virtualbox_setting("Firmware", "type"));
         if kind.is_some_and(|kind| kind.to_ascii_lowercase().starts_with("efi")) {
             let keys = ["bootOptions.efiSecureBootEnabled", "uefi.secureBoot.enabled"];
-            let is_secure = keys
-                .into_iter()
-                .filter_map(|key| self.vmware_setting(key))
-                .any(|value| value.eq_ignore_ascii_case("true"));
+            let mut values = keys.into_iter().filter_map(|key| self.vmware_setting(key));
+            let is_secure = values.any(|value| value.eq_ignore_ascii_case("true"));
             self.vm.platform.firmware =
                 if is_secure { Firmware::UefiSecure } else { Firmware::Uefi };
-            self.vm.note(Difference::visible(
-                "firmware",
-                "",
-                "the UEFI variables are reset, so you may have to add the boot entry again",
-            ));
+            let effect =
+                "the UEFI variables are reset, so you may have to add the boot entry again";
+            self.vm.note(Difference::visible("firmware", "", effect));
         }
 
-        let has_tpm = self
-            .virtualbox_setting("TrustedPlatformModule", "type")
-            .is_some_and(|kind| kind != "None")
+        let virtualbox_tpm = self.virtualbox_setting("TrustedPlatformModule", "type");
+        let has_tpm = virtualbox_tpm.is_some_and(|kind| kind != "None")
             || self.items.iter().any(|item| subtype(*item) == "vmware.vtpm");
-        if has_tpm && self.keeps("tpm") {
+        if has_tpm && self.register_device("tpm") {
             self.vm.platform.tpm = true;
             self.vm.note(Difference::visible(
                 "tpm",
@@ -238,35 +237,18 @@ impl<'a, 'x> Translation<'a, 'x> {
         }
     }
 
+    /// Notes the devices and settings that the VM does not get.
     fn list_leftovers(&mut self) {
-        let known = [
-            PROCESSOR,
-            MEMORY,
-            IDE_CONTROLLER,
-            SCSI_CONTROLLER,
-            NIC,
-            CD_DRIVE,
-            DVD_DRIVE,
-            DISK,
-            OTHER_CONTROLLER,
-            USB_CONTROLLER,
-            GRAPHICS,
-        ];
         for item in self.items.iter().copied() {
-            if !known.contains(&resource_type(item)) && subtype(item) != "vmware.vtpm" {
-                let name = child_text(item, "ElementName")
-                    .or(child_text(item, "Caption"))
-                    .unwrap_or("device");
-                self.vm.note(Difference::visible(
-                    name,
-                    subtype(item),
-                    "the VM does not get this device",
-                ));
+            if !KNOWN_TYPES.contains(&resource_type(item)) && subtype(item) != "vmware.vtpm" {
+                let name = child_text(item, "ElementName").or(child_text(item, "Caption"));
+                let effect = "the VM does not get this device";
+                self.vm.note(Difference::visible(name.unwrap_or("device"), subtype(item), effect));
             }
         }
 
-        let properties =
-            all(self.system, "ProductSection").flat_map(|section| all(section, "Property"));
+        let properties = find_all(self.system, "ProductSection")
+            .flat_map(|section| find_all(section, "Property"));
         let keys: Vec<&str> =
             properties.filter_map(|property| attribute(property, "key")).take(ITEMS_MAX).collect();
         if !keys.is_empty() {
@@ -277,24 +259,29 @@ impl<'a, 'x> Translation<'a, 'x> {
                  with cloud-init",
             ));
         }
-        let extras = all(self.system, "ExtraConfig").chain(all(self.system, "SharedFolder"));
+        let extras =
+            find_all(self.system, "ExtraConfig").chain(find_all(self.system, "SharedFolder"));
         let keys: Vec<&str> =
             extras.filter_map(|node| attribute(node, "key").or(attribute(node, "name"))).collect();
         if !keys.is_empty() {
-            self.vm.note(Difference::visible(
-                "options",
-                keys.join(","),
-                "peerage has no equivalent, and the guest may notice that",
-            ));
+            let effect = "peerage has no equivalent, and the guest may notice that";
+            self.vm.note(Difference::visible("options", keys.join(","), effect));
         }
-        if first(self.system, "EulaSection").is_some() {
-            self.vm.note(Difference::minor(
-                "license",
-                "",
-                "the .ovf file in the archive has a license agreement, which peerage does not show",
-            ));
+        if find_first(self.system, "EulaSection").is_some() {
+            let effect =
+                "the .ovf file in the archive has a license agreement, which peerage does not show";
+            self.vm.note(Difference::minor("license", "", effect));
         }
     }
+}
+
+fn names_windows(section: Node<'_, '_>) -> bool {
+    let names = [
+        attribute(section, "osType"),
+        child_text(section, "OSType"),
+        child_text(section, "Description"),
+    ];
+    names.into_iter().flatten().any(|name| name.starts_with("win") || name.contains("Windows"))
 }
 
 fn positive_number(item: Node<'_, '_>, name: &str) -> Option<u32> {

@@ -4,7 +4,7 @@ use peerage_guest::vm::import::SourceNic;
 use peerage_guest::vm::mac::is_usable_prefix;
 use roxmltree::Node;
 
-use super::document::{all, attribute, child_text, first};
+use super::document::{attribute, child_text, find_all, find_first};
 use super::{NIC, Translation, subtype};
 use crate::import::ForeignNic;
 use crate::models::NicModel;
@@ -14,39 +14,46 @@ const VIRTUALBOX_SLOTS: [u8; 8] = [3, 8, 9, 10, 16, 17, 18, 19];
 
 impl Translation<'_, '_> {
     pub(super) fn read_nics(&mut self) {
-        let machine = first(self.system, "Machine");
-        let adapters = machine.into_iter().flat_map(|machine| all(machine, "Adapter"));
+        let machine = find_first(self.system, "Machine");
+        let adapters = machine.into_iter().flat_map(|machine| find_all(machine, "Adapter"));
         let mut adapters =
             adapters.filter(|adapter| attribute(*adapter, "enabled") == Some("true"));
 
         for (number, item) in (0..=u8::MAX).zip(self.items_of(&[NIC])) {
             let adapter = adapters.next();
-            let of_adapter = |name| attribute(adapter?, name);
             let name = format!("net{number}");
-            if !self.keeps(&name) {
-                continue;
+            if self.register_device(&name) {
+                self.boot_devices.push((item, name.clone()));
+                self.vm.add_nic(parse_nic(name, number, item, adapter));
             }
-            self.boot_devices.push((item, name.clone()));
-            let source = SourceNic {
-                name,
-                network: adapter
-                    .and_then(named_network)
-                    .or(child_text(item, "Connection"))
-                    .unwrap_or_default()
-                    .to_owned(),
-                tag: None,
-                mac: of_adapter("MACAddress").or(child_text(item, "Address")).and_then(parse_mac),
-                disconnected: of_adapter("cable").or(child_text(item, "AutomaticAllocation"))
-                    == Some("false"),
-            };
-            let model =
-                to_model(&of_adapter("type").map_or(subtype(item), str::to_ascii_lowercase));
-            let slot = of_adapter("slot")
-                .and_then(|slot| VIRTUALBOX_SLOTS.get(slot.parse::<usize>().ok()?));
-            let address = slot.map(|slot| [0, *slot, 0]);
-            self.vm.add_nic(ForeignNic { source, number, model, address, queues: None, mtu: None });
         }
     }
+}
+
+/// Reads a card. VirtualBox's `adapter` takes precedence over the standard `item`.
+fn parse_nic(
+    name: String,
+    number: u8,
+    item: Node<'_, '_>,
+    adapter: Option<Node<'_, '_>>,
+) -> ForeignNic {
+    let [mac, cable, model, slot] =
+        ["MACAddress", "cable", "type", "slot"].map(|name| attribute(adapter?, name));
+    let network = adapter.and_then(named_network).or(child_text(item, "Connection"));
+    let source = SourceNic {
+        name,
+        network: network.unwrap_or_default().to_owned(),
+        tag: None,
+        mac: mac.or(child_text(item, "Address")).and_then(parse_mac),
+        disconnected: cable.or(child_text(item, "AutomaticAllocation")) == Some("false"),
+    };
+    let model = match model {
+        Some(model) => to_model(&model.to_ascii_lowercase()),
+        None => to_model(&subtype(item)),
+    };
+    let slot = slot.and_then(|slot| VIRTUALBOX_SLOTS.get(slot.parse::<usize>().ok()?));
+    let address = slot.map(|slot| [0, *slot, 0]);
+    ForeignNic { source, number, model, address, queues: None, mtu: None }
 }
 
 /// The standard section has only the kind of a network, such as `Internal`.

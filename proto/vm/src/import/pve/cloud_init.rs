@@ -50,11 +50,9 @@ impl Translation {
             ));
             return;
         }
-        self.vm.note(Difference::visible(
-            drive,
-            "",
-            "the cloud-init settings move to a VirtIO disk; the guest keeps its SSH host keys",
-        ));
+        let effect =
+            "the cloud-init settings move to a VirtIO disk; the guest keeps its SSH host keys";
+        self.vm.note(Difference::visible(drive, "", effect));
         if !settings.0.is_empty() {
             let lost: Vec<String> = settings.0.into_keys().collect();
             self.vm.note(Difference::visible("cloud-init", lost.join(","), NO_EQUIVALENT));
@@ -64,6 +62,7 @@ impl Translation {
     /// Returns peerage's settings, and leaves in `settings` what they lack.
     fn translate_cloud_init(&self, settings: &mut Properties) -> Option<CloudInit> {
         settings.take("citype");
+        // Only the clones of a template would still upgrade their packages.
         settings
             .take_with("ciupgrade", |value| (value == "0" || !self.vm.is_template).then_some(()));
         let servers = settings.take("nameserver").unwrap_or_default();
@@ -75,6 +74,7 @@ impl Translation {
             ..CloudInitOptions::default()
         };
 
+        // The guest keeps its network only if peerage can express the configuration of each card.
         let mut has_same_network = true;
         for (position, nic) in self.vm.nics.iter().enumerate() {
             let kept = settings.take_with(&format!("ipconfig{}", nic.number), |text| match text {
@@ -88,7 +88,7 @@ impl Translation {
         has_same_network &= options.addresses.is_empty() || !options.dns.is_empty();
         has_same_network &=
             !settings.0.contains_key("searchdomain") && !settings.0.contains_key("cicustom");
-        if self.windows > 0 || !(has_same_network || self.vm.is_template) {
+        if self.windows_version > 0 || !(has_same_network || self.vm.is_template) {
             return None;
         }
 

@@ -61,7 +61,7 @@ impl Translation {
     }
 
     fn take_display(&mut self, has_primary_gpu: bool) {
-        let default = match self.windows {
+        let default = match self.windows_version {
             _ if has_primary_gpu && self.config.get("vga").is_none() => "none",
             5 => "cirrus",
             _ => "std",
@@ -69,7 +69,7 @@ impl Translation {
         let mut vga = self.take_properties("vga", "type");
         let name = vga.take("type").unwrap_or_else(|| default.to_owned());
         let is_serial = name.starts_with("serial");
-        let (model, is_same) = match name.as_str() {
+        let (model, is_equivalent) = match name.as_str() {
             "cirrus" => (DisplayModel::Cirrus, true),
             "vmware" => (DisplayModel::Vmvga, true),
             _ if is_serial || name == "none" => (DisplayModel::None, true),
@@ -77,7 +77,7 @@ impl Translation {
             _ if name.starts_with("virtio") => (DisplayModel::Virtio, name == "virtio"),
             _ => (DisplayModel::Vga, name == "std"),
         };
-        if !is_same {
+        if !is_equivalent {
             self.vm.note(Difference::visible("vga", name, NO_EQUIVALENT).replaced_by(model));
         }
 
@@ -87,9 +87,11 @@ impl Translation {
         settings.display = model;
         settings.tablet = has_tablet;
         settings.spice = matches!(model, DisplayModel::Qxl | DisplayModel::Virtio);
-        let is_possible =
-            |size: &u32| size.is_power_of_two() && display_memory_sizes(model).contains(size);
-        if let Some(size) = vga.take_with("memory", |text| text.parse().ok().filter(is_possible)) {
+        let sizes = display_memory_sizes(model);
+        let memory = vga.take_with("memory", |text| {
+            text.parse().ok().filter(|size: &u32| size.is_power_of_two() && sizes.contains(size))
+        });
+        if let Some(size) = memory {
             settings.display_memory = size;
         }
         self.list_properties("vga", vga);
@@ -112,11 +114,9 @@ impl Translation {
                 });
             } else if settings.spice && settings.usb_redirection < USB_REDIRECTIONS_MAX {
                 settings.usb_redirection += 1;
-                self.vm.note(Difference::visible(
-                    &key,
-                    "",
-                    "a redirected USB device appears on another controller, which may be slower",
-                ));
+                let effect =
+                    "a redirected USB device appears on another controller, which may be slower";
+                self.vm.note(Difference::visible(&key, "", effect));
             } else {
                 self.vm.note(Difference::visible(&key, host, NO_EQUIVALENT));
             }
@@ -124,11 +124,9 @@ impl Translation {
 
         if self.chipset == Chipset::Q35 {
             self.set_quirk(Quirk::Ich9Usb, true);
-            self.vm.note(Difference::visible(
-                "machine",
-                "ehci-2,intel-hda",
-                "the guest lacks two controllers that had no device; no name or ID depends on them",
-            ));
+            let effect =
+                "the guest lacks two controllers that had no device; no name or ID depends on them";
+            self.vm.note(Difference::visible("machine", "ehci-2,intel-hda", effect));
         } else {
             self.set_quirk(Quirk::Piix3Usb, true);
         }

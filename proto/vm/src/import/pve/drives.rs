@@ -28,15 +28,13 @@ impl Translation {
                     continue;
                 }
 
-                if volume.trim_end_matches(".qcow2").trim_end_matches(".raw").ends_with("cloudinit")
-                {
+                let stem = volume.trim_end_matches(".qcow2").trim_end_matches(".raw");
+                if stem.ends_with("cloudinit") {
                     cloud_init_drive = Some(key.clone());
                 } else if volume != "none" {
-                    self.vm.note(Difference::visible(
-                        &key,
-                        volume,
-                        "the CD drive is empty: `peerage guest set --set-cd` inserts an image",
-                    ));
+                    let effect =
+                        "the CD drive is empty: `peerage guest set --set-cd` inserts an image";
+                    self.vm.note(Difference::visible(&key, volume, effect));
                 }
                 self.vm.cds.push(ForeignCd { key, port: place });
             }
@@ -55,14 +53,8 @@ impl Translation {
 
         let is_uefi = self.vm.platform.firmware != Firmware::Bios;
         if last_port.is_some() && controller.to_string() != name {
-            self.vm.note(
-                Difference::visible(
-                    "scsihw",
-                    name,
-                    "the guest boots only if it has a driver for the new controller",
-                )
-                .replaced_by(controller),
-            );
+            let effect = "the guest boots only if it has a driver for the new controller";
+            self.vm.note(Difference::visible("scsihw", name, effect).replaced_by(controller));
         } else if last_port.is_some() && is_uefi && emulated_scsi_model(controller).is_some() {
             self.vm.note(Difference::visible(
                 "scsihw",
@@ -92,19 +84,13 @@ impl Translation {
 
     fn add_disk(&mut self, key: String, volume: &str, place: DrivePort, mut drive: Properties) {
         let Some(size) = self.sizes.remove(&key) else {
-            self.vm.note(Difference::visible(
-                &key,
-                volume,
-                "the archive lacks the data of this disk, so the VM does not get it",
-            ));
+            let effect = "the archive lacks the data of this disk, so the VM does not get it";
+            self.vm.note(Difference::visible(&key, volume, effect));
             return;
         };
         if volume.starts_with('/') {
-            self.vm.note(Difference::visible(
-                &key,
-                volume,
-                "the VM gets a copy of this file or device; --drop leaves it out instead",
-            ));
+            let effect = "the VM gets a copy of this file or device; --drop leaves it out instead";
+            self.vm.note(Difference::visible(&key, volume, effect));
         }
 
         let DrivePort { bus, port } = place;
@@ -144,6 +130,7 @@ impl Translation {
             return;
         }
         let boot_disk = boot_disk.or(vm.disks.first().map(|disk| disk.key.clone()));
+        // The legacy order has a letter for each kind: the boot disk, the CD drives and the network.
         for kind in boot.take("legacy").as_deref().unwrap_or("cdn").chars().take(4) {
             match kind {
                 'c' => vm.boot.extend(boot_disk.clone()),

@@ -49,7 +49,8 @@ impl Chipset {
 
 impl Translation {
     /// Adds the bridges, and places all built-in devices. The plan forgets those that the VM lacks.
-    pub(super) fn lay_out_buses(&mut self, whole: &PveConfig) {
+    /// `original` is the configuration with the dropped keys too.
+    pub(super) fn lay_out_buses(&mut self, original: &PveConfig) {
         let chipset = self.chipset;
         let settings = &mut self.vm.platform.settings;
         let is_single = settings.scsi_controller == ScsiController::VirtioScsiSingle;
@@ -77,9 +78,9 @@ impl Translation {
             devices.push((BuiltInDevice::Sata(0), chipset.slot(0, 7)));
         }
         if is_single {
-            devices.extend(
-                (0..31).map(|index| (BuiltInDevice::Scsi(index), chipset.slot(3, index + 1))),
-            );
+            for index in 0..31 {
+                devices.push((BuiltInDevice::Scsi(index), chipset.slot(3, index + 1)));
+            }
         } else {
             devices.push((BuiltInDevice::Scsi(0), chipset.slot(0, 5)));
         }
@@ -91,17 +92,17 @@ impl Translation {
             settings.pci_addresses.0.insert(device, PciLocation(address));
         }
         // Windows 7 gets its devices on the root bus.
-        if chipset == Chipset::Q35 && self.windows != 7 {
-            self.add_root_ports(whole);
+        if chipset == Chipset::Q35 && self.windows_version != 7 {
+            self.add_root_ports(original);
         }
     }
 
     /// Puts the host's PCI Express devices behind their ports. From the fifth device on, each adds a
     /// port, which stays even if the device is dropped.
-    fn add_root_ports(&mut self, whole: &PveConfig) {
+    fn add_root_ports(&mut self, original: &PveConfig) {
         let controllers = &mut self.vm.platform.settings.pci_controllers.0;
-        for (number, key) in whole.numbered("hostpci") {
-            if Properties::parse(&whole.settings[&key], "host").take_flag("pcie") != Some(true) {
+        for (number, key) in original.numbered("hostpci") {
+            if Properties::parse(&original.settings[&key], "host").take_flag("pcie") != Some(true) {
                 continue;
             }
             let mut bus = number + 1;
@@ -112,10 +113,8 @@ impl Translation {
                 if function > 0 && controllers.iter().all(|port| port.address.0 != [0, slot, 0]) {
                     continue;
                 }
-                controllers.push(PciController {
-                    model: PcieRootPort,
-                    address: PciLocation([0, slot, function]),
-                });
+                let address = PciLocation([0, slot, function]);
+                controllers.push(PciController { model: PcieRootPort, address });
                 bus = controllers.len() as u8;
             }
             if let Some(device) = self.vm.devices.iter_mut().find(|device| device.key == key) {

@@ -24,6 +24,9 @@ use crate::{Result, fail};
 /// Maximum number of tags that are read.
 const TAGS_MAX: usize = 100;
 
+/// The version of a machine type that follows QEMU's. It counts as newer than all others.
+const UNPINNED_VERSION: [u32; 2] = [u32::MAX; 2];
+
 /// A configuration, and what comes with it.
 #[derive(Debug, Clone, Default)]
 pub struct PveSource {
@@ -44,10 +47,10 @@ struct Translation {
     sizes: BTreeMap<String, u64>,
     vm: ForeignVm,
     chipset: Chipset,
-    /// The version of the machine type. One that follows QEMU's counts as newer than all.
+    /// The version of the machine type.
     version: [u32; 2],
     /// The major version of Windows, or 0.
-    windows: u32,
+    windows_version: u32,
 }
 
 /// Translates a configuration without the keys in `dropped`.
@@ -55,16 +58,16 @@ struct Translation {
 /// # Errors
 /// The configuration is invalid, or lacks one of those keys.
 pub fn translate(source: &PveSource, dropped: &[String]) -> Result<ForeignVm> {
-    let whole = PveConfig::parse(&source.config)?;
-    let mut config = whole.clone();
+    let original = PveConfig::parse(&source.config)?;
+    let mut config = original.clone();
     let mut sizes = source.sizes.clone();
     config.settings.retain(|key, _| !dropped.contains(key));
     sizes.retain(|key, _| !dropped.contains(key));
 
-    let vmid = whole.vmid(&source.file_name);
+    let vmid = original.vmid(&source.file_name);
     let name = config.settings.remove("name").or(vmid.map(|vmid| format!("vm{vmid}")));
     let mut vm = ForeignVm::new(&name.unwrap_or_default(), &config.notes);
-    vm.note_dropped(dropped, &whole.settings.keys().map(String::as_str).collect::<Vec<_>>())?;
+    vm.note_dropped(dropped, &original.settings.keys().map(String::as_str).collect::<Vec<_>>())?;
     vm.summary.proxmox = true;
     vm.summary.vmid = vmid;
     vm.summary.uuid = config.uuid();
@@ -78,8 +81,8 @@ pub fn translate(source: &PveSource, dropped: &[String]) -> Result<ForeignVm> {
         sizes,
         vm,
         chipset: Chipset::I440fx,
-        version: [u32::MAX; 2],
-        windows: 0,
+        version: UNPINNED_VERSION,
+        windows_version: 0,
     };
     translation.take_options();
     translation.take_platform()?;
@@ -87,7 +90,7 @@ pub fn translate(source: &PveSource, dropped: &[String]) -> Result<ForeignVm> {
     translation.take_nics()?;
     translation.take_drives();
     translation.take_boot_order();
-    translation.lay_out_buses(&whole);
+    translation.lay_out_buses(&original);
     translation.list_leftovers();
     Ok(translation.vm)
 }

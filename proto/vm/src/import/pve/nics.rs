@@ -33,24 +33,21 @@ impl Translation {
             // `virtio=MAC` is short for `model=virtio,macaddr=MAC`.
             let mut model =
                 card.take_with("model", |name| MODELS.iter().copied().find(|known| *known == name));
-            let mut address = card.take("macaddr");
+            let mut mac_text = card.take("macaddr");
             for name in MODELS {
                 if let Some(value) = card.take(name) {
                     model = Some(name);
-                    address = Some(value);
+                    mac_text = Some(value);
                 }
             }
             // This is another name of the default model.
-            let address = address.or_else(|| card.take("e1000-82540em"));
+            let mac_text = mac_text.or_else(|| card.take("e1000-82540em"));
             let model = NicModel::from(model.unwrap_or("e1000"));
 
-            let mac = address.as_deref().and_then(parse_mac).filter(|mac| is_usable_prefix(mac));
-            if let (Some(address), None) = (&address, &mac) {
-                self.vm.note(Difference::visible(
-                    &key,
-                    address,
-                    "libvirt cannot use this MAC address, so the card gets a new one",
-                ));
+            let mac = mac_text.as_deref().and_then(parse_mac).filter(|mac| is_usable_prefix(mac));
+            if let (Some(unusable), None) = (&mac_text, &mac) {
+                let effect = "libvirt cannot use this MAC address, so the card gets a new one";
+                self.vm.note(Difference::visible(&key, unusable, effect));
             }
             let source = SourceNic {
                 name: key.clone(),
@@ -62,11 +59,10 @@ impl Translation {
 
             // Both apply only to VirtIO. The MTU 1 stands for that of the bridge.
             let is_virtio = model == NicModel::Virtio;
-            let queues = card
-                .take_with("queues", |text| text.parse().ok())
-                .filter(|count| is_virtio && *count > 1);
-            let mtu =
-                card.take_with("mtu", |text| text.parse().ok()).filter(|mtu| is_virtio && *mtu > 1);
+            let queues = card.take_with("queues", |text| text.parse().ok());
+            let queues = queues.filter(|count| is_virtio && *count > 1);
+            let mtu = card.take_with("mtu", |text| text.parse().ok());
+            let mtu = mtu.filter(|mtu| is_virtio && *mtu > 1);
             let address = Some(self.chipset.nic(number));
             self.vm.add_nic(ForeignNic { source, number, model, address, queues, mtu });
             self.list_properties(&key, card);

@@ -5,12 +5,12 @@ use peerage_guest::vm::hardware::Enlightenment::{
     Evmcs, Ipi, Relaxed, Reset, Runtime, Spinlocks, Stimer, Synic, Time, Tlbflush, Vapic, Vpindex,
 };
 use peerage_guest::vm::hardware::{ClockBase, FirmwareSize, HyperV, SMBIOS_STRINGS, TpmModel};
-use peerage_guest::vm::import::pve_config::{EFI_DISK, TPM_STATE, parse_uuid};
+use peerage_guest::vm::import::pve_config::{EFI_DISK, Properties, TPM_STATE, parse_uuid};
 use peerage_guest::vm::{ByteSize, Difference, Firmware, OsType};
 
 use super::layout::Chipset;
 use super::leftovers::NO_EQUIVALENT;
-use super::{Translation, parse_number};
+use super::{Translation, UNPINNED_VERSION, parse_number};
 use crate::Result;
 use crate::models::CpuModel;
 use crate::quirks::Quirk;
@@ -22,15 +22,16 @@ const LAST_Q35_WITH_SLOT_NAMES: &str = "pc-q35-6.0";
 impl Translation {
     pub(super) fn take_platform(&mut self) -> Result<()> {
         let os = self.take("ostype").unwrap_or_default();
-        self.windows = match os.as_str() {
+        self.windows_version = match os.as_str() {
             "wxp" | "w2k" | "w2k3" => 5,
             "w2k8" | "wvista" => 6,
             other => other.strip_prefix("win").and_then(|number| number.parse().ok()).unwrap_or(0),
         };
-        if self.windows > 0 {
+        if self.windows_version > 0 {
             self.vm.platform.os = OsType::Windows;
         }
         self.take_machine(&os);
+        self.vm.platform.kvm = self.take_flag("kvm").unwrap_or(true);
         self.take_timers(os.starts_with("l2"));
         self.take_firmware();
         self.take_tpm();
@@ -46,13 +47,20 @@ impl Translation {
         if name.contains("q35") {
             self.chipset = Chipset::Q35;
         }
+        self.choose_machine_version(&name, os);
+        self.take_machine_quirks(&name, machine);
+    }
+
+    /// Sets the machine type for the type `name` in the configuration, which may lack a version.
+    fn choose_machine_version(&mut self, name: &str, os: &str) {
         let family = if self.chipset == Chipset::Q35 { "q35" } else { "i440fx" };
 
         // Windows would see other network cards after QEMU 5.2 changed the ACPI tables.
         let created = self.take_properties("meta", "").take_with("creation-qemu", parse_version);
-        let windows_version = created.filter(|version| *version >= [9, 1]).unwrap_or([5, 1]);
+        let version_for_windows = created.filter(|version| *version >= [9, 1]).unwrap_or([5, 1]);
         let pinned = name.rsplit('-').next().and_then(parse_version);
-        self.vm.platform.machine = match pinned.or((self.windows > 0).then_some(windows_version)) {
+        let implied = (self.windows_version > 0).then_some(version_for_windows);
+        self.vm.platform.machine = match pinned.or(implied) {
             Some([major, minor]) => {
                 self.version = [major, minor];
                 format!("pc-{family}-{major}.{minor}")
@@ -65,11 +73,12 @@ impl Translation {
         if name == "q35" && os == "l26" && is_older {
             self.vm.platform.machine = LAST_Q35_WITH_SLOT_NAMES.to_owned();
             let effect = "this version keeps the names of the guest's interfaces";
-            self.vm.note(
-                Difference::minor("machine", &name, effect).replaced_by(LAST_Q35_WITH_SLOT_NAMES),
-            );
+            let difference = Difference::minor("machine", name, effect);
+            self.vm.note(difference.replaced_by(LAST_Q35_WITH_SLOT_NAMES));
         }
+    }
 
+    fn take_machine_quirks(&mut self, name: &str, mut machine: Properties) {
         let sleeps_by_default =
             self.version < [9, 2] || (self.version == [9, 2] && !name.contains("+pve1"));
         let states = ["enable-s3", "enable-s4"]
@@ -79,7 +88,6 @@ impl Translation {
         self.set_quirk(Quirk::NoAcpi, lacks_acpi);
         self.set_quirk(Quirk::Vmport, true);
         self.set_quirk(Quirk::BootMenu, true);
-        self.vm.platform.kvm = self.take_flag("kvm").unwrap_or(true);
         self.list_properties("machine", machine);
     }
 
@@ -90,14 +98,14 @@ impl Translation {
     }
 
     fn take_timers(&mut self, is_linux: bool) {
-        let is_local = self.take_flag("localtime").unwrap_or(self.windows > 0);
-        let fixes_drift = self.take_flag("tdf").unwrap_or(self.windows > 0);
+        let is_local = self.take_flag("localtime").unwrap_or(self.windows_version > 0);
+        let fixes_drift = self.take_flag("tdf").unwrap_or(self.windows_version > 0);
         self.set_quirk(Quirk::DefaultTimers, !fixes_drift);
         let settings = &mut self.vm.platform.settings;
         settings.clock = Some(if is_local { ClockBase::Localtime } else { ClockBase::Utc });
         // Linux loses the timer with 10.1. Without a version, it may have had one, which does no harm.
-        settings.hpet =
-            self.windows < 6 && !(is_linux && ([10, 1]..[u32::MAX; 2]).contains(&self.version));
+        let has_lost_hpet = is_linux && ([10, 1]..UNPINNED_VERSION).contains(&self.version);
+        settings.hpet = self.windows_version < 6 && !has_lost_hpet;
     }
 
     fn take_firmware(&mut self) {
@@ -113,11 +121,9 @@ impl Translation {
         self.vm.platform.firmware = Firmware::Uefi;
         if !has_volume {
             if volume != "none" {
-                self.vm.note(Difference::visible(
-                    EFI_DISK,
-                    volume,
-                    "the UEFI variables are reset, so you may have to add the boot entry again",
-                ));
+                let effect =
+                    "the UEFI variables are reset, so you may have to add the boot entry again";
+                self.vm.note(Difference::visible(EFI_DISK, volume, effect));
             }
             return;
         }
@@ -129,11 +135,9 @@ impl Translation {
         if is_large && self.chipset == Chipset::Q35 {
             self.vm.platform.firmware = Firmware::UefiSecure;
         } else if is_large && disk.take_flag("pre-enrolled-keys") == Some(true) {
-            self.vm.note(Difference::visible(
-                EFI_DISK,
-                "pre-enrolled-keys=1",
-                "Secure Boot is turned off, because peerage has it only with the chipset q35",
-            ));
+            let effect =
+                "Secure Boot is turned off, because peerage has it only with the chipset q35";
+            self.vm.note(Difference::visible(EFI_DISK, "pre-enrolled-keys=1", effect));
         }
     }
 
@@ -213,11 +217,11 @@ impl Translation {
 
     fn default_hyperv(&self) -> HyperV {
         let is_uefi = self.vm.platform.firmware != Firmware::Bios;
-        if self.windows < 6 || (is_uefi && self.windows < 8) {
+        if self.windows_version < 6 || (is_uefi && self.windows_version < 8) {
             return HyperV::default();
         }
         let mut hyperv = HyperV::of(&[Spinlocks, Vapic, Time, Reset, Vpindex, Runtime]);
-        if self.windows >= 7 {
+        if self.windows_version >= 7 {
             hyperv.enlightenments.extend([Relaxed, Synic, Stimer, Ipi]);
         }
         hyperv
@@ -227,13 +231,12 @@ impl Translation {
         let legacy_sockets = self.take_number("smp")?;
         let sockets = self.take_number("sockets")?.or(legacy_sockets).unwrap_or(1).max(1);
         let cores = self.take_number("cores")?.unwrap_or(1).max(1).saturating_mul(sockets);
-        if let Some(plugged) =
-            self.take_number("vcpus")?.filter(|count| ![0, cores].contains(count))
+        if let Some(plugged) = self.take_number("vcpus")?
+            && plugged != 0
+            && plugged != cores
         {
-            self.vm.note(
-                Difference::visible("vcpus", plugged, "the guest gets all of its cores")
-                    .replaced_by(cores),
-            );
+            let effect = "the guest gets all of its cores";
+            self.vm.note(Difference::visible("vcpus", plugged, effect).replaced_by(cores));
         }
         self.vm.platform.cores = cores;
         self.vm.platform.settings.sockets = sockets;

@@ -1,8 +1,6 @@
 //! Collects the results of the checks that the target of a migration makes.
 
-use peerage_guest::vm::{CheckKind, CheckResult, MigrationCheck};
-
-use crate::Result;
+use peerage_guest::vm::{CheckResult, MigrationCheck};
 
 /// The results so far, in the order in which they were added.
 #[derive(Default)]
@@ -16,13 +14,6 @@ impl Checklist {
     pub(super) fn push(&mut self, check: MigrationCheck) {
         if !self.checks.contains(&check) {
             self.checks.push(check);
-        }
-    }
-
-    /// Adds a failed check if `result` is an error.
-    pub(super) fn push_if_failed(&mut self, kind: CheckKind, result: Result<()>) {
-        if let Err(why) = result {
-            self.push(kind.failed_with(&why));
         }
     }
 

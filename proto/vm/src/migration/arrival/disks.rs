@@ -15,7 +15,7 @@ use super::checklist::Checklist;
 use super::inputs::{ArrivalHost, Capacity, Offer};
 use crate::failover::lease_move_error;
 use crate::paths::is_plain_path;
-use crate::plan::DISKS_MAX;
+use crate::plan::{DISKS_MAX, PlanHost};
 use crate::spec::{Chain, Disk, Volume};
 use crate::storage::Allocation;
 use crate::{Result, fail};
@@ -42,6 +42,16 @@ pub(super) fn place_disks(
         }
     }
     planner.disks_to_copy
+}
+
+pub(super) fn check_disk_size(host: &dyn PlanHost, disk: &Disk) -> Result<()> {
+    let name = disk.name();
+    let size = disk.chain.size;
+    let limit = host.limits().disk;
+    if size > limit {
+        fail!(Refused, "{name} has {size}, and the target allows disks of {limit}");
+    }
+    Ok(())
 }
 
 struct DiskPlanner<'a> {
@@ -113,12 +123,7 @@ impl DiskPlanner<'_> {
         if !is_valid {
             fail!(Refused, "{name} has settings that the target does not accept");
         }
-        let size = disk.chain.size;
-        let limit = self.host.plan_host().limits().disk;
-        if size > limit {
-            fail!(Refused, "{name} has {size}, and the target allows disks of {limit}");
-        }
-        Ok(())
+        check_disk_size(self.host.plan_host(), disk)
     }
 
     /// Keeps a disk on a storage that both nodes share. `chain` is its chain on the target.
@@ -135,10 +140,8 @@ impl DiskPlanner<'_> {
             self.check_live_sharing(disk, storage)?;
         }
 
-        self.checks.push(
-            CheckKind::Storage
-                .ok(format!("{name} stays on {storage}, which both nodes were seen to share")),
-        );
+        let message = format!("{name} stays on {storage}, which both nodes were seen to share");
+        self.checks.push(CheckKind::Storage.ok(message));
         if !disk.chain.bases.is_empty() {
             self.checks
                 .push(CheckKind::LinkedClones.ok(format!("{name} stays linked to its base")));
@@ -224,10 +227,8 @@ impl DiskPlanner<'_> {
             "{name} is copied to {storage}, and takes {bytes} of the {free} that are free"
         )));
         if !disk.chain.bases.is_empty() {
-            self.checks.push(
-                CheckKind::LinkedClones
-                    .warning(format!("{name} is linked to a base, and becomes a full copy")),
-            );
+            let message = format!("{name} is linked to a base, and becomes a full copy");
+            self.checks.push(CheckKind::LinkedClones.warning(message));
         }
 
         let format = volume.capabilities().format;

@@ -15,7 +15,7 @@ use super::inputs::{ArrivalHost, Offer};
 use crate::models::CpuModel;
 use crate::passthrough::{HostDevice, check_kind};
 use crate::paths::is_firmware_path;
-use crate::plan::{ImageFile, NICS_MAX, bridge_of};
+use crate::plan::{ImageFile, NICS_MAX, PlanHost, bridge_of};
 use crate::spec::{CDROM, CdDrive, DEFAULT_MTU, FileRef, FirmwareFile, Nic, Platform, VmSpec};
 use crate::{Result, fail};
 
@@ -44,7 +44,7 @@ pub(super) fn localize_hardware(
         (CheckKind::Machine, check_settings(spec)),
         (CheckKind::Machine, checker.localize_machine(&spec.id, &mut spec.platform)),
         (CheckKind::Memory, checker.check_memory(spec.platform.memory)),
-        (CheckKind::Network, checker.check_nics(&spec.nics)),
+        (CheckKind::Network, spec.nics.iter().try_for_each(|nic| checker.check_nic(nic))),
     ];
     for device in &spec.devices {
         results.push((CheckKind::Machine, checker.check_device(device)));
@@ -54,7 +54,9 @@ pub(super) fn localize_hardware(
         results.push((CheckKind::Cd, checker.localize_cd(name, cd)));
     }
     for (kind, result) in results {
-        checker.checks.push_if_failed(kind, result);
+        if let Err(why) = result {
+            checks.push(kind.failed_with(&why));
+        }
     }
 }
 
@@ -84,6 +86,11 @@ impl HardwareChecker<'_> {
         }
     }
 
+    /// Returns whether a guest runs on this hardware during the migration.
+    fn is_live(&self) -> bool {
+        self.offer.is_live() && self.hardware == Hardware::OnArrival
+    }
+
     fn check_cpu(&mut self, platform: &Platform) -> Result<()> {
         let Platform { cpu, cores, kvm, .. } = platform;
         let capabilities = self.host.plan_host().capabilities();
@@ -106,7 +113,7 @@ impl HardwareChecker<'_> {
 
         let source = &self.offer.processor;
         let target = &capabilities.processor;
-        let is_live = self.offer.is_live() && self.hardware == Hardware::OnArrival;
+        let is_live = self.is_live();
         if is_live && cpu.depends_on_host() {
             self.checks.push(check_host_cpu(cpu, source, target));
             return Ok(());
@@ -129,9 +136,8 @@ impl HardwareChecker<'_> {
                  guest set --cpu`"
             );
         }
-        self.report_if_on_arrival(
-            CheckKind::Cpu.ok(format!("the target can run the CPU model {cpu}")),
-        );
+        let message = format!("the target can run the CPU model {cpu}");
+        self.report_if_on_arrival(CheckKind::Cpu.ok(message));
         Ok(())
     }
 
@@ -155,9 +161,8 @@ impl HardwareChecker<'_> {
         if let Some(format) = platform.unsupported_firmware_format() {
             fail!(Refused, "the VM's firmware has the unsupported format {format:?}");
         }
-        self.report_if_on_arrival(
-            CheckKind::Machine.ok(format!("the target has the machine type {machine}")),
-        );
+        let message = format!("the target has the machine type {machine}");
+        self.report_if_on_arrival(CheckKind::Machine.ok(message));
         Ok(())
     }
 
@@ -184,7 +189,7 @@ impl HardwareChecker<'_> {
     /// Checks that the target has a device of the same name. The source has checked the privilege.
     fn check_device(&mut self, device: &HostDevice) -> Result<()> {
         let name = &device.name;
-        if self.offer.is_live() && self.hardware == Hardware::OnArrival {
+        if self.is_live() {
             fail!(
                 Refused,
                 "the VM runs with the device {name}, so it moves only while it is stopped"
@@ -219,22 +224,14 @@ impl HardwareChecker<'_> {
         }
 
         let message = format!("the VM has {memory} of memory, and the target has {free} free");
-        let is_needed_now = self.hardware == Hardware::OnArrival && self.offer.is_live();
         let check = if memory <= free {
             CheckKind::Memory.ok(message)
-        } else if is_needed_now {
+        } else if self.is_live() {
             CheckKind::Memory.failed(message)
         } else {
             CheckKind::Memory.warning(message)
         };
         self.report_if_on_arrival(check);
-        Ok(())
-    }
-
-    fn check_nics(&mut self, nics: &[Nic]) -> Result<()> {
-        for nic in nics {
-            self.check_nic(nic)?;
-        }
         Ok(())
     }
 
@@ -295,7 +292,9 @@ impl HardwareChecker<'_> {
             return Ok(());
         };
         let label = source_image.label();
-        let Some(image) = self.find_cd_image(&label) else {
+        let image = find_cd_image(self.host.plan_host(), &label);
+        let source_size = self.offer.cd_sizes.get(&label);
+        let Some(image) = image.filter(|image| source_size == Some(&image.size)) else {
             if drive != CDROM {
                 fail!(
                     Refused,
@@ -313,15 +312,13 @@ impl HardwareChecker<'_> {
         self.report_if_on_arrival(CheckKind::Cd.ok(format!("the target has the CD image {label}")));
         Ok(())
     }
+}
 
-    /// Returns the target's CD image with this label, if it has the same size as the source's.
-    fn find_cd_image(&self, label: &str) -> Option<ImageFile> {
-        let reference: ImageRef = label.parse().ok()?;
-        if !reference.name().is_iso() {
-            return None;
-        }
-        let image = self.host.plan_host().image(&reference).ok()?;
-        let source_size = *self.offer.cd_sizes.get(label)?;
-        if image.size == source_size { Some(image) } else { None }
+/// Returns the host's CD image with this label.
+pub(super) fn find_cd_image(host: &dyn PlanHost, label: &str) -> Option<ImageFile> {
+    let reference: ImageRef = label.parse().ok()?;
+    if !reference.name().is_iso() {
+        return None;
     }
+    host.image(&reference).ok()
 }

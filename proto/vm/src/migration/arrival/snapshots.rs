@@ -14,7 +14,7 @@ use super::inputs::{ArrivalHost, Offer, SnapshotOffer};
 use super::takeover::plan_takeover;
 use crate::host::capabilities::Processor;
 use crate::models::CpuModel;
-use crate::spec::{Platform, VmSpec};
+use crate::spec::VmSpec;
 use crate::{Result, fail};
 
 /// Returns the snapshot as this host stores it for `vm`, and a warning for each part that it loses.
@@ -44,21 +44,7 @@ pub fn localize_snapshot(
         spec = Some(localized);
     }
 
-    let uses_host_cpu =
-        offered.spec.as_ref().is_some_and(|spec| spec.platform.cpu.depends_on_host());
-    let running = offered.running.as_ref().and_then(|recorded| {
-        let mut localized = localize_spec(host, vm, recorded).ok()?;
-        let target = &host.plan_host().capabilities().processor;
-        // A running host-model is a named model, which may be usable only without some of its flags.
-        if uses_host_cpu && matches!(recorded.platform.cpu, CpuModel::Named(_)) {
-            localized.platform.cpu.clone_from(&recorded.platform.cpu);
-            let flags = &recorded.platform.settings.cpu_flags;
-            localized.platform.settings.cpu_flags.clone_from(flags);
-        }
-        let fits = has_same_hardware(host, recorded, &localized)
-            && fits_processor(&recorded.platform, uses_host_cpu, source, target);
-        fits.then_some(localized)
-    });
+    let running = localize_running_spec(host, vm, offered, source);
     let memory = offered.snapshot.memory && running.is_some();
     if offered.snapshot.memory && !memory {
         warnings.push(format!(
@@ -72,11 +58,38 @@ pub fn localize_snapshot(
     Ok((SnapshotOffer { snapshot, spec, running: running.filter(|_| memory) }, warnings))
 }
 
+/// Returns the hardware into which this host can load a snapshot's memory, if it can.
+fn localize_running_spec(
+    host: &dyn ArrivalHost,
+    vm: &VmSpec,
+    offered: &SnapshotOffer,
+    source: &Processor,
+) -> Option<VmSpec> {
+    let recorded = offered.running.as_ref()?;
+    let mut localized = localize_spec(host, vm, recorded).ok()?;
+    let uses_host_cpu =
+        offered.spec.as_ref().is_some_and(|spec| spec.platform.cpu.depends_on_host());
+    // A running host-model is a named model, which may be usable only without some of its flags.
+    if uses_host_cpu && matches!(recorded.platform.cpu, CpuModel::Named(_)) {
+        localized.platform.cpu.clone_from(&recorded.platform.cpu);
+        localized.platform.settings.cpu_flags.clone_from(&recorded.platform.settings.cpu_flags);
+    }
+
+    let target = &host.plan_host().capabilities().processor;
+    let fits_processor = if uses_host_cpu || recorded.platform.cpu.depends_on_host() {
+        source.signature == target.signature && has_all_flags(source, target)
+    } else {
+        // Under KVM a guest sees its host's vendor, whatever its CPU model is.
+        !recorded.platform.kvm || source.vendor.is_empty() || source.vendor == target.vendor
+    };
+    (has_same_hardware(host, recorded, &localized) && fits_processor).then_some(localized)
+}
+
 /// Gives a snapshot's hardware the paths of this host, and the volumes of `vm`.
 fn localize_spec(host: &dyn ArrivalHost, vm: &VmSpec, recorded: &VmSpec) -> Result<VmSpec> {
     let mut recorded = VmSpec { id: vm.id.clone(), name: vm.name.clone(), ..recorded.clone() };
     // A rollback brings back no host device that the VM has lost, so its snapshots need none.
-    recorded.retain_devices(|device| vm.devices.iter().any(|own| own.name == device.name));
+    recorded.retain_devices(|device| vm.device(&device.name).is_some());
     let volumes: BTreeMap<_, _> =
         vm.disks.iter().map(|disk| (disk.index, disk.chain.volume.clone())).collect();
     let options = TakeoverOptions { skip_missing: true, ..TakeoverOptions::default() };
@@ -104,20 +117,6 @@ fn has_same_hardware(host: &dyn ArrivalHost, recorded: &VmSpec, localized: &VmSp
     platform.settings.spice_port = None;
     platform.nvram.clone_from(&localized.platform.nvram);
     platform == localized.platform && recorded.nics.len() == localized.nics.len()
-}
-
-/// Returns whether a guest that has run on `source` can go on running on `target`.
-fn fits_processor(
-    platform: &Platform,
-    uses_host_cpu: bool,
-    source: &Processor,
-    target: &Processor,
-) -> bool {
-    if uses_host_cpu || platform.cpu.depends_on_host() {
-        return source.signature == target.signature && has_all_flags(source, target);
-    }
-    // Under KVM a guest sees its host's vendor, whatever its CPU model is.
-    !platform.kvm || source.vendor.is_empty() || source.vendor == target.vendor
 }
 
 /// Checks the snapshots of a migrating VM, which gets `spec`.

@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_guest::vm::{CheckResult, ImageRef, MigrationChecks, TakeoverOptions, is_domain_name};
+use peerage_guest::vm::{CheckResult, MigrationChecks, TakeoverOptions, is_domain_name};
 
 use super::checklist::Checklist;
-use super::hardware::{Hardware, localize_hardware};
+use super::disks::check_disk_size;
+use super::hardware::{Hardware, find_cd_image, localize_hardware};
 use super::inputs::{ArrivalHost, Offer};
 use crate::paths::{is_firmware_path, is_plain_path};
 use crate::plan::{DISKS_MAX, PlanHost, admit_existing, bridge_of, repair_boot_order};
@@ -35,6 +36,7 @@ pub fn plan_takeover(
     let mut warnings =
         spec.platform.prepare_restore(plan_host.capabilities(), plan_host.limits())?;
 
+    // A missing disk or network fails the takeover, unless the user does without it.
     let mut missing = localize_disks(plan_host, &mut spec, volumes)?;
     for mut nic in std::mem::take(&mut spec.nics) {
         warnings.extend(fit_unset_mtu(plan_host, &mut nic));
@@ -57,15 +59,17 @@ pub fn plan_takeover(
         }
         warnings.push(format!("the VM is recovered without {devices}"));
     }
+
     warnings.extend(admit_devices(plan_host, &mut spec, options)?);
     warnings.extend(reset_missing_firmware(plan_host, &mut spec.platform, options)?);
     repair_boot_order(&mut spec, recorded);
 
+    // The drives are empty during the checks, because a missing image would fail those.
     let recorded_cds: Vec<Option<FileRef>> = spec.cd_contents().map(Option::take).collect();
     warnings.extend(check_hardware(host, &mut spec)?);
     for (cd, recorded) in spec.cd_contents().zip(recorded_cds) {
         let Some(recorded) = recorded else { continue };
-        *cd = find_cd(plan_host, &recorded);
+        *cd = find_cd_image(plan_host, &recorded.label()).map(|image| image.file);
         if cd.is_none() {
             warnings.push("this node lacks the VM's CD image, so the drive is empty".to_owned());
         }
@@ -148,11 +152,7 @@ fn localize_disks(
         if !indexes.insert(disk.index) || !is_valid(&disk) {
             fail!(Refused, "{name} has settings that the target does not accept");
         }
-        let size = disk.chain.size;
-        let limit = host.limits().disk;
-        if size > limit {
-            fail!(Refused, "{name} has {size}, and the target allows disks of {limit}");
-        }
+        check_disk_size(host, &disk)?;
         let Some(volume) = volumes.get(&disk.index) else {
             missing.push(format!("{name} ({:.64})", disk.chain.volume.storage_label()));
             continue;
@@ -215,12 +215,4 @@ fn check_hardware(host: &dyn ArrivalHost, spec: &mut VmSpec) -> Result<Vec<Strin
     }
     let warnings = results.checks.into_iter().filter(|check| check.result == CheckResult::Warning);
     Ok(warnings.map(|check| check.message).collect())
-}
-
-fn find_cd(host: &dyn PlanHost, recorded: &FileRef) -> Option<FileRef> {
-    let image: ImageRef = recorded.label().parse().ok()?;
-    if !image.name().is_iso() {
-        return None;
-    }
-    Some(host.image(&image).ok()?.file)
 }
