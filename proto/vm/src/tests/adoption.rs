@@ -3,7 +3,7 @@
 use peerage_guest::vm::Difference;
 use serde_json::{from_value, json};
 
-use super::fixtures::{TestHost, domain};
+use super::fixtures::{TestHost, domain, new_spec};
 use super::hardware::first_revision;
 use crate::adoption::{find_adoption_obstacles, list_differences, with_volume_paths};
 use crate::domain::Domain;
@@ -14,7 +14,7 @@ use crate::render::domain_xml;
 
 /// Compares a VM with an original that had `extra` before the first `place` in its XML.
 fn differences_without(extra: &str, place: &str) -> Vec<Difference> {
-    let spec = TestHost::new().spec(json!({"disks": [{"storage": "nas", "bus": "scsi"}]}));
+    let spec = new_spec(json!({"disks": [{"storage": "nas", "bus": "scsi"}]}));
     let xml = domain_xml(&spec, "");
     let original = xml.replacen(place, &format!("{extra}{place}"), 1);
     assert_eq!(find_adoption_obstacles(&original).unwrap(), [""; 0], "{extra}");
@@ -42,7 +42,7 @@ fn every_loss_that_a_guest_can_notice_needs_consent() {
 
 #[test]
 fn balloon_that_begins_to_report_memory_is_no_difference() {
-    let spec = TestHost::new().spec(json!({}));
+    let spec = new_spec(json!({}));
     let xml = domain_xml(&spec, "");
     let original = xml.replace("<stats period='10'/>", "");
     assert_ne!(original, xml);
@@ -72,9 +72,7 @@ fn quirk_survives_other_changes_and_yields_to_an_option_that_needs_the_device() 
     ] {
         let mut spec = host.spec(json!({"hardware": hardware}));
         spec.platform.settings.quirks.insert(quirk);
-        let quirks_after = |changes| {
-            domain(&host.change(&spec, false, changes).unwrap().spec).platform.settings.quirks
-        };
+        let quirks_after = |changes| domain(&host.changed(&spec, changes)).platform.settings.quirks;
         assert_eq!(quirks_after(json!({"cores": 2})), [quirk].into());
         assert_eq!(quirks_after(changes), [].into(), "{quirk:?}");
     }

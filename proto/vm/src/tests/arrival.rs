@@ -6,7 +6,7 @@ use peerage_guest::vm::snapshot::Snapshot;
 use peerage_guest::vm::{ByteSize, CheckKind, CheckResult, VmId};
 use serde_json::{Value, json};
 
-use super::fixtures::TestHost;
+use super::fixtures::{TestHost, new_spec};
 use super::hardware::first_revision;
 use crate::Result;
 use crate::host::capabilities::Processor;
@@ -29,12 +29,10 @@ struct Target {
 
 impl Target {
     fn new() -> Self {
-        let free_memory = ByteSize::gib(4);
-        let free_space = ByteSize::gib(50);
         Self {
             host: TestHost::new(),
-            free_memory,
-            free_space,
+            free_memory: ByteSize::gib(4),
+            free_space: ByteSize::gib(50),
             sees_probe: false,
             is_marked_shared: false,
             has_uplink: true,
@@ -59,6 +57,11 @@ impl Target {
             check.check == kind && check.result == result && check.message.contains(text)
         });
         assert!(is_found, "{text:?} is not in {checks:#?}");
+    }
+
+    #[track_caller]
+    fn assert_warns(&self, offer: &Offer, kind: CheckKind, text: &str) {
+        self.assert_check(offer, kind, CheckResult::Warning, text);
     }
 
     #[track_caller]
@@ -111,15 +114,12 @@ impl ArrivalHost for Target {
 }
 
 fn stopped(options: Value) -> Offer {
-    let mut spec = TestHost::new().spec(options);
+    let mut spec = new_spec(options);
     for disk in &mut spec.disks {
         disk.is_direct = true;
     }
     Offer {
         id: VmId::from_random(99),
-        running: None,
-        is_paused: false,
-        storage: None,
         allocated: spec.disks.iter().map(|disk| (disk.index, 1 << 30)).collect(),
         cd_sizes: spec.cd_images().map(|image| (image.label(), ByteSize::gib(40))).collect(),
         qemu_user: 1,
@@ -186,7 +186,7 @@ fn snapshot_keeps_its_memory_only_where_the_guest_sees_the_same_hardware() {
     target.assert_check(&offer, CheckKind::Snapshots, CheckResult::Ok, "keeps its snapshots");
 
     offer.snapshots[0].running.as_mut().unwrap().nics[0].network = "absent".to_owned();
-    target.assert_check(&offer, CheckKind::Snapshots, CheckResult::Warning, "loses its memory");
+    target.assert_warns(&offer, CheckKind::Snapshots, "loses its memory");
 }
 
 #[test]
@@ -207,7 +207,7 @@ fn linked_clone_stays_linked_only_on_a_shared_storage() {
     let offer = running(json!({"image": "nas/base.qcow2", "linked": true}));
     assert_eq!(Target::shared().accept(&offer).spec.disks[0].chain.bases.len(), 1);
     assert_eq!(Target::new().accept(&offer).spec.disks[0].chain.bases, []);
-    Target::new().assert_check(&offer, CheckKind::LinkedClones, CheckResult::Warning, "full copy");
+    Target::new().assert_warns(&offer, CheckKind::LinkedClones, "full copy");
 }
 
 #[test]
@@ -243,13 +243,13 @@ fn io_threads_follow_the_qemu_of_the_target() {
 fn target_must_have_the_same_machine_type_and_cpu_model() {
     let offer = running(json!({}));
     let mut target = Target::new();
-    target.host.0.machine = "pc-q35-10.0".into();
+    target.host.capabilities.machine = "pc-q35-10.0".into();
     assert_eq!(target.accept(&offer).running.unwrap().platform.machine, "pc-q35-7.2");
-    target.host.0.machines = vec!["pc-q35-10.0".into()];
-    target.host.0.cpus = Vec::new();
+    target.host.capabilities.machines = vec!["pc-q35-10.0".into()];
+    target.host.capabilities.cpus = Vec::new();
     target.assert_refuses(&offer, CheckKind::Machine, "pc-q35-7.2");
     target.assert_refuses(&offer, CheckKind::Cpu, "Westmere");
-    target.host.0.kvm = false;
+    target.host.capabilities.kvm = false;
     target.assert_refuses(&offer, CheckKind::Cpu, "KVM");
 
     Target::new().accept(&stopped(json!({"cpu": "host"})));
@@ -257,12 +257,7 @@ fn target_must_have_the_same_machine_type_and_cpu_model() {
     let is_tied = |offer: &Offer| plan_arrival(&Target::new(), offer).checks.fails_for_any_target();
     assert!(is_tied(&running(json!({"cpu": "host"}))) && !is_tied(&offer));
     let newer = Offer { qemu_version: 10_000_002, ..offer };
-    Target::new().assert_check(
-        &newer,
-        CheckKind::Versions,
-        CheckResult::Warning,
-        "older than 10.0.2",
-    );
+    Target::new().assert_warns(&newer, CheckKind::Versions, "older than 10.0.2");
 }
 
 fn processor(vendor: &str, signature: &str, flags: &str) -> Processor {
@@ -272,7 +267,7 @@ fn processor(vendor: &str, signature: &str, flags: &str) -> Processor {
 
 fn target_with(processor: Processor) -> Target {
     let mut target = Target::new();
-    target.host.0.processor = processor;
+    target.host.capabilities.processor = processor;
     target
 }
 
@@ -318,7 +313,7 @@ fn target_must_have_each_flag_and_device_and_opens_no_port() {
 
     let mut target = target_with(processor("AMD", "25/1", "aes"));
     target.assert_refuses(&offer, CheckKind::Machine, "cpu_flags=+pcid");
-    target.host.0.spice = false;
+    target.host.capabilities.spice = false;
     target.assert_refuses(&offer, CheckKind::Machine, "spice=true");
     offer.cd_sizes.clear();
     Target::new().assert_refuses(&offer, CheckKind::Cd, "--set-cd cdrom1=none");
@@ -329,7 +324,7 @@ fn disk_with_a_pending_bus_arrives_on_its_old_one() {
     let host = TestHost::new();
     let old = first_revision(&host, "linux");
     let change = json!({"set_disks": [{"disk": "disk0", "to": {"bus": "sata"}}]});
-    let new = host.change(&old, true, change).unwrap().spec;
+    let new = host.change_live(&old, change).unwrap().spec;
     let offer = Offer { spec: new, running: Some(old.clone()), ..stopped(json!({})) };
     let arrived = Target::shared().accept(&offer).running.unwrap();
     assert_eq!(arrived.disks[0].bus, old.disks[0].bus);
@@ -341,12 +336,10 @@ fn memory_must_be_free_only_for_what_runs_now() {
     let mut offer = running(json!({"memory": 1 << 30}));
     offer.spec.platform.memory = ByteSize::gib(6);
     let Arrival { spec, running, .. } = target.accept(&offer);
-    assert_eq!(
-        [spec, running.unwrap()].map(|spec| spec.platform.memory),
-        [6, 1].map(ByteSize::gib)
-    );
+    assert_eq!(spec.platform.memory, ByteSize::gib(6));
+    assert_eq!(running.unwrap().platform.memory, ByteSize::gib(1));
     offer.running = None;
-    target.assert_check(&offer, CheckKind::Memory, CheckResult::Warning, "4 GiB free");
+    target.assert_warns(&offer, CheckKind::Memory, "4 GiB free");
     target.assert_refuses(&start(offer), CheckKind::Memory, "4 GiB free");
 }
 
@@ -368,7 +361,7 @@ fn network_must_exist_with_the_mtu_and_the_vlans_of_the_card() {
         Target::new().assert_refuses(&offer, CheckKind::Network, text);
     }
     let isolated = Target { has_uplink: false, ..Target::new() };
-    isolated.assert_check(&with(|_| {}), CheckKind::Network, CheckResult::Warning, "no uplink");
+    isolated.assert_warns(&with(|_| {}), CheckKind::Network, "no uplink");
 }
 
 /// CloudStack 8901: the definition kept the path that the CD image had on the source.

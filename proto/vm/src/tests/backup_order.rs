@@ -11,7 +11,7 @@ fn template() -> Manifest {
     serde_json::from_str(include_str!("../backup/manifest-1.json")).unwrap()
 }
 
-fn job(run_day: u64) -> JobOrder {
+pub(super) fn job(run_day: u64) -> JobOrder {
     let retention = "keep-last=1,keep-yearly=2".parse().unwrap();
     let run_ms = run_day * DAY_MS;
     JobOrder { id: "job".into(), run_ms, retention, zone: "UTC".into(), verify_days: 0 }

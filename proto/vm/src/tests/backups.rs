@@ -9,6 +9,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use serde_json::{Value, from_value, json};
 
+use super::backup_order::job;
 use super::fixtures::{TestHost, assert_refused};
 use crate::Result;
 use crate::backup::{CHAIN_LENGTH_MAX, Catalog, CatalogEntry, Manifest, backup_name};
@@ -53,13 +54,7 @@ proptest! {
         counts in proptest::array::uniform6(0..3_u16),
         steps in vec((-20..400_i64, 0..10_usize, 0..3, 0..40), 1..40),
     ) {
-        let job = JobOrder {
-            id: "job".into(),
-            run_ms: 0,
-            retention: Retention(counts),
-            zone: "UTC".into(),
-            verify_days: 0,
-        };
+        let job = JobOrder { retention: Retention(counts), ..job(0) };
         let template: Manifest = serde_json::from_str(GOLDEN).unwrap();
         let mut catalog = Catalog::default();
         let mut time_ms = 1_u64 << 40;
@@ -128,9 +123,6 @@ proptest! {
 
 #[test]
 fn yearly_backup_outlasts_an_error_while_it_is_read() {
-    let retention = "keep-last=1,keep-yearly=2".parse().unwrap();
-    let job =
-        JobOrder { id: "job".into(), run_ms: 0, retention, zone: "UTC".into(), verify_days: 0 };
     let template = serde_json::from_str::<Manifest>(GOLDEN).unwrap();
     let mut catalog = Catalog::default();
     let [_, surplus, new] = [1, 400, 401].map(|day| {
@@ -147,7 +139,7 @@ fn yearly_backup_outlasts_an_error_while_it_is_read() {
         catalog.0.insert(name.clone(), CatalogEntry { manifest, damage, verified_ms: None });
         name
     });
-    assert_eq!(catalog.expired(&job, &new), [surplus]);
+    assert_eq!(catalog.expired(&job(0), &new), [surplus]);
 }
 
 #[test]
@@ -161,12 +153,8 @@ fn another_network_drops_the_vlan_tag_with_a_warning() {
 
 pub(super) fn restore(host: &TestHost, saved: &VmSpec, options: Value) -> Result<Plan> {
     let chains = saved.disks.iter().map(|disk| (disk.index, disk.chain.clone())).collect();
-    plan_restore(
-        host,
-        &RestoreSource { spec: saved, chains: &chains },
-        None,
-        &from_value(options).unwrap(),
-    )
+    let source = RestoreSource { spec: saved, chains: &chains };
+    plan_restore(host, &source, None, &from_value(options).unwrap())
 }
 
 #[test]
@@ -175,19 +163,16 @@ fn restored_vm_has_its_own_identity_and_fits_a_smaller_host() {
     let mut saved = host.spec(json!({"onboot": true, "cpu": "host", "iso": "nas/a.iso"}));
     saved.platform.memory = ByteSize::gib(64);
     saved.platform.machine = "pc-q35-99.0".into();
-    host.0.kvm = false;
-    host.0.cpus = vec!["Nehalem".into()];
+    host.capabilities.kvm = false;
+    host.capabilities.cpus = vec!["Nehalem".into()];
     let Plan { spec, warnings, .. } = restore(&host, &saved, json!({})).unwrap();
-    assert!(
-        spec.id != saved.id
-            && spec.nics[0].mac != saved.nics[0].mac
-            && spec.disks[0].path() != saved.disks[0].path()
-    );
+    assert_ne!(spec.id, saved.id);
+    assert_ne!(spec.nics[0].mac, saved.nics[0].mac);
+    assert_ne!(spec.disks[0].path(), saved.disks[0].path());
     assert!(!spec.onboot && spec.cd.is_none() && !spec.platform.kvm);
-    assert_eq!(
-        (spec.platform.memory, spec.platform.cpu.as_str(), &*spec.platform.machine),
-        (ByteSize::gib(8), "Nehalem", "pc-q35-7.2")
-    );
+    assert_eq!(spec.platform.memory, ByteSize::gib(8));
+    assert_eq!(spec.platform.cpu.as_str(), "Nehalem");
+    assert_eq!(spec.platform.machine, "pc-q35-7.2");
     assert_eq!(warnings.iter().filter(|warning| warning.contains("cannot provide")).count(), 4);
 }
 

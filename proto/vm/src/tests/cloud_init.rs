@@ -6,19 +6,15 @@ use fatfs::{FileSystem, FsOptions};
 use serde_json::{Value, json};
 use sha_crypt::{PasswordVerifier as _, ShaCrypt};
 
-use super::fixtures::{TestHost, assert_refused};
+use super::fixtures::{TestHost, assert_refused, new_spec};
 use crate::spec::VmSpec;
 
 pub(super) const KEY: &str =
     "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 
 pub(super) fn seed_file(spec: &VmSpec, name: &str) -> String {
-    let image = spec
-        .cloud_init
-        .as_ref()
-        .unwrap()
-        .seed_image(&spec.id, &[(0, "52:54:00:12:34:56")])
-        .unwrap();
+    let settings = spec.cloud_init.as_ref().unwrap();
+    let image = settings.seed_image(&spec.id, &[(0, "52:54:00:12:34:56")]).unwrap();
     let volume = FileSystem::new(Cursor::new(image), FsOptions::new()).unwrap();
     assert_eq!(volume.read_volume_label_from_root_dir().unwrap().unwrap(), "CIDATA");
     read_to_string(volume.root_dir().open_file(name).unwrap()).unwrap()
@@ -32,27 +28,23 @@ pub(super) fn seed_json(spec: &VmSpec, name: &str) -> Value {
 #[test]
 fn values_stay_strings_and_the_password_is_hashed() {
     let keys = format!("\u{feff}# mine\r\n{KEY} a: \"b\r\n\r\nno-pty {KEY}");
-    let spec = TestHost::new()
-        .spec(json!({"cloud_init": {"hostname": "no", "password": "#a: 'b", "ssh_keys": [keys]}}));
+    let spec = new_spec(
+        json!({"cloud_init": {"hostname": "no", "password": "#a: 'b", "ssh_keys": [keys]}}),
+    );
     let meta_data = seed_json(&spec, "meta-data");
     assert_eq!(meta_data["instance-id"], json!(spec.id));
     assert_eq!(meta_data["local-hostname"], "no");
     let config = seed_json(&spec, "user-data");
     let network = seed_json(&spec, "network-config");
-    assert_eq!(
-        config["ssh_authorized_keys"],
-        json!([format!("{KEY} a: \"b"), format!("no-pty {KEY}")])
-    );
+    let expected_keys = json!([format!("{KEY} a: \"b"), format!("no-pty {KEY}")]);
+    assert_eq!(config["ssh_authorized_keys"], expected_keys);
     assert_eq!(network["ethernets"]["eth0"]["match"]["macaddress"], "52:54:00:12:34:56");
     assert_eq!(network["ethernets"]["eth0"]["dhcp-identifier"], "mac");
     let hash = config["password"].as_str().unwrap();
     ShaCrypt::SHA512.verify_password(b"#a: 'b", hash).unwrap();
     assert!(!json!(spec).to_string().contains("#a: 'b"));
-    assert!(
-        !json!([json!(spec.without_secrets()), json!(spec.to_details())])
-            .to_string()
-            .contains(hash)
-    );
+    let public = json!([json!(spec.without_secrets()), json!(spec.to_details())]);
+    assert!(!public.to_string().contains(hash));
 }
 
 /// cloud-init 5523, and cluster-api-provider-proxmox 34. cloud-init's schema has no `on-link`.
@@ -60,8 +52,7 @@ fn values_stay_strings_and_the_password_is_hashed() {
 fn gateway_outside_the_subnet_gets_a_direct_route() {
     let settings =
         json!({"addresses": ["192.0.2.5/32", "fd00::5/64"], "gateways": ["10.0.0.1", "fd00::1"]});
-    let network =
-        seed_json(&TestHost::new().spec(json!({"cloud_init": settings})), "network-config");
+    let network = seed_json(&new_spec(json!({"cloud_init": settings})), "network-config");
     assert_eq!(
         network["ethernets"]["eth0"]["routes"],
         json!([
@@ -74,8 +65,7 @@ fn gateway_outside_the_subnet_gets_a_direct_route() {
 
 #[test]
 fn user_data_from_a_windows_editor_works() {
-    let spec = TestHost::new()
-        .spec(json!({"cloud_init": {"user_data": "\u{feff}#!/bin/sh\r\necho 你好\r\n"}}));
+    let spec = new_spec(json!({"cloud_init": {"user_data": "\u{feff}#!/bin/sh\r\necho 你好\r\n"}}));
     assert_eq!(seed_file(&spec, "user-data"), "#!/bin/sh\necho 你好\n");
 }
 
@@ -118,7 +108,7 @@ fn user_data_that_cloud_init_would_ignore_is_refused_unless_it_is_raw() {
         assert!(!error.message.contains("secret"), "{error}");
 
         let raw = json!({"cloud_init": {"user_data": text, "raw_user_data": true}});
-        assert_eq!(seed_file(&TestHost::new().spec(raw), "user-data"), text);
+        assert_eq!(seed_file(&new_spec(raw), "user-data"), text);
     }
 }
 
@@ -134,7 +124,7 @@ fn every_format_of_cloud_init_is_taken() {
         "## template: jinja\n#cloud-config\na: {{ v1.region }}\n",
         "Content-Type: multipart/mixed; boundary=\"b\"\nMIME-Version: 1.0\n\n--b--\n",
     ] {
-        let spec = TestHost::new().spec(json!({"cloud_init": {"user_data": text}}));
+        let spec = new_spec(json!({"cloud_init": {"user_data": text}}));
         assert_eq!(seed_file(&spec, "user-data"), text);
     }
 }
@@ -143,8 +133,7 @@ fn every_format_of_cloud_init_is_taken() {
 /// are no keys at the top level.
 #[test]
 fn freebsd_keeps_no_well_known_password() {
-    let config =
-        |settings| seed_json(&TestHost::new().spec(json!({"cloud_init": settings})), "user-data");
+    let config = |settings| seed_json(&new_spec(json!({"cloud_init": settings})), "user-data");
 
     let named = config(json!({"user": "ada", "ssh_keys": [KEY], "password": "x"}));
     assert_eq!(named["users"], json!([{"name": "ada", "ssh_authorized_keys": [KEY]}]));

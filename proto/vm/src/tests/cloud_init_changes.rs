@@ -21,11 +21,15 @@ fn vm(host: &TestHost) -> VmSpec {
 }
 
 fn set(host: &TestHost, spec: &VmSpec, settings: Value) -> Plan {
-    host.change(spec, false, json!({"cloud_init": settings})).unwrap()
+    host.change(spec, json!({"cloud_init": settings})).unwrap()
 }
 
 fn details(spec: &VmSpec) -> Value {
     json!(spec.to_details().cloud_init)
+}
+
+fn revokes(spec: &VmSpec, key: &str) -> bool {
+    seed_file(spec, "vendor-data").contains(key.split(' ').nth(1).unwrap())
 }
 
 fn has_warning(plan: &Plan, text: &str) -> bool {
@@ -48,9 +52,9 @@ fn change_replaces_only_what_it_names_and_starts_a_new_instance() {
     assert_eq!((old.lowest_format(), plan.spec.lowest_format()), (1, 2));
 
     assert!(has_warning(&plan, "at the next start"));
-    let live = host.change(&old, true, json!({"clear_cloud_init": ["password"]})).unwrap();
+    let live = host.change_live(&old, json!({"clear_cloud_init": ["password"]})).unwrap();
     assert!(has_warning(&live, "stopped and started"));
-    let unrelated = host.change(&old, false, json!({"cores": 2})).unwrap();
+    let unrelated = host.change(&old, json!({"cores": 2})).unwrap();
     assert_eq!(unrelated.spec.cloud_init, old.cloud_init);
 }
 
@@ -59,11 +63,11 @@ fn every_setting_can_be_cleared() {
     let host = TestHost::new();
     let named = set(&host, &vm(&host), json!({"hostname": "db"})).spec;
     let all = ["hostname", "user", "ssh_keys", "password", "addresses", "dns", "user_data"];
-    let plan = host.change(&named, false, json!({"clear_cloud_init": all})).unwrap();
+    let plan = host.change(&named, json!({"clear_cloud_init": all})).unwrap();
     assert_eq!(details(&plan.spec), details(&host.spec(json!({"image": "nas/a.qcow2"}))));
     assert!(has_warning(&plan, "nobody can log in"));
 
-    let plan = host.change(&named, false, json!({"clear_cloud_init": ["gateways"]})).unwrap();
+    let plan = host.change(&named, json!({"clear_cloud_init": ["gateways"]})).unwrap();
     assert_eq!(details(&plan.spec)["gateways"], json!([]));
     assert!(!has_warning(&plan, "gateway"));
 }
@@ -77,9 +81,9 @@ fn user_data_and_the_account_replace_each_other() {
     assert_eq!(details(&plan.spec)["has_password"], false);
 
     let mut changes = json!({"cloud_init": {"user": "bob"}});
-    assert_refused(host.change(&plan.spec, false, changes.clone()), "--clear user-data");
+    assert_refused(host.change(&plan.spec, changes.clone()), "--clear user-data");
     changes["clear_cloud_init"] = json!(["user_data"]);
-    let spec = host.change(&plan.spec, false, changes).unwrap().spec;
+    let spec = host.changed(&plan.spec, changes);
     assert_eq!(seed_json(&spec, "user-data")["user"]["name"], "bob");
 }
 
@@ -110,17 +114,15 @@ fn clone_and_change_keep_a_gateway_that_fits_the_new_address() {
         host.clone_vm(&hosted, json!({"cloud_init": {"addresses": ["192.0.2.6/32"]}})).unwrap();
     assert_eq!(details(&clone.spec)["gateways"], json!(["10.0.0.1"]));
     assert!(has_warning(&clone, "no DNS server"));
-    assert!(has_warning(
-        &set(&host, &hosted, json!({"addresses": ["10.1.0.6/24"]})),
-        "no default route"
-    ));
+    let moved = set(&host, &hosted, json!({"addresses": ["10.1.0.6/24"]}));
+    assert!(has_warning(&moved, "no default route"));
 }
 
 #[test]
 fn clone_of_a_changed_template_starts_without_its_revisions() {
     let host = TestHost::new();
     let changes = json!({"template": true, "cloud_init": {"hostname": "db"}});
-    let plan = host.change(&vm(&host), false, changes).unwrap();
+    let plan = host.change(&vm(&host), changes).unwrap();
     assert!(has_warning(&plan, "later clones"));
 
     let clone = host.clone_vm(&plan.spec, json!({})).unwrap().spec;
@@ -157,7 +159,7 @@ fn restored_vm_applies_only_the_settings_that_were_changed() {
 fn vm_without_cloud_init_gets_a_disk_at_its_next_start() {
     let host = TestHost::new();
     let old = host.spec(json!({}));
-    let cleared = host.change(&old, false, json!({"clear_cloud_init": ["dns"]})).unwrap();
+    let cleared = host.change(&old, json!({"clear_cloud_init": ["dns"]})).unwrap();
     assert_eq!(cleared.spec.cloud_init, None);
 
     let plan = set(&host, &old, json!({"ssh_keys": [KEY]}));
@@ -186,9 +188,9 @@ fn first_key_ends_password_logins_over_ssh() {
     let host = TestHost::new();
     let old = host.spec(json!({"cloud_init": {"password": "x"}}));
     let mut changes = json!({"cloud_init": {"ssh_keys": [KEY]}});
-    let with_password = host.change(&old, false, changes.clone()).unwrap();
+    let with_password = host.change(&old, changes.clone()).unwrap();
     changes["clear_cloud_init"] = json!(["password"]);
-    let without_password = host.change(&old, false, changes).unwrap();
+    let without_password = host.change(&old, changes).unwrap();
 
     for plan in [with_password, without_password] {
         assert_eq!(seed_json(&plan.spec, "user-data")["ssh_pwauth"], false);
@@ -214,14 +216,11 @@ fn user_data_with_keys_revokes_the_former_ones() {
     let file = |key: &str| {
         format!("#cloud-config\nall: &all ['# ops', '{key}']\nssh_authorized_keys: *all\n")
     };
-    let revokes = |spec: &VmSpec, key: &str| {
-        seed_file(spec, "vendor-data").contains(key.split(' ').nth(1).unwrap())
-    };
     let first = set(&host, &vm(&host), json!({"user_data": file(OTHER_KEY)})).spec;
     assert!(revokes(&first, KEY) && !revokes(&first, OTHER_KEY));
 
     let settings = json!({"cloud_init": {"user_data": file(KEY)}});
-    let second = host.change(&first, false, settings.clone()).unwrap().spec;
+    let second = host.changed(&first, settings.clone());
     let clone = host.clone_vm(&first, settings).unwrap().spec;
     for spec in [second, clone] {
         assert!(revokes(&spec, OTHER_KEY) && !revokes(&spec, KEY));
@@ -232,7 +231,7 @@ fn user_data_with_keys_revokes_the_former_ones() {
     assert_eq!(details(&keyless)["public_keys"], json!([OTHER_KEY]));
     assert!(!revokes(&keyless, OTHER_KEY));
     for setting in ["ssh_keys", "user_data"] {
-        let cleared = host.change(&keyless, false, json!({"clear_cloud_init": [setting]})).unwrap();
+        let cleared = host.change(&keyless, json!({"clear_cloud_init": [setting]})).unwrap();
         assert!(revokes(&cleared.spec, OTHER_KEY), "{setting}");
     }
 }
@@ -247,11 +246,8 @@ fn only_a_removed_key_or_password_counts_as_revoked() {
         (json!({"ssh_keys": [OTHER_KEY]}), true),
         (json!({"password": "y"}), true),
     ] {
-        assert_eq!(
-            set(&host, &old, settings.clone()).spec.revokes_login_of(&old),
-            is_revoked,
-            "{settings}"
-        );
+        let new = set(&host, &old, settings.clone()).spec;
+        assert_eq!(new.revokes_login_of(&old), is_revoked, "{settings}");
     }
 }
 
@@ -276,9 +272,6 @@ fn keys_are_revoked_in_every_format_of_user_data() {
         )
     };
     let jinja = |body: &str| format!("## template: jinja\n#cloud-config\n{body}\n");
-    let revokes = |spec: &VmSpec, key: &str| {
-        seed_file(spec, "vendor-data").contains(key.split(' ').nth(1).unwrap())
-    };
     for file in [
         mime("7bit", &config),
         mime("base64", &data_encoding::BASE64_MIME.encode(config.as_bytes())),
@@ -290,7 +283,7 @@ fn keys_are_revoked_in_every_format_of_user_data() {
     ] {
         let first = set(&host, &vm(&host), json!({"user_data": file})).spec;
         assert!(revokes(&first, KEY) && !revokes(&first, OTHER_KEY), "{file}");
-        let cleared = host.change(&first, false, json!({"clear_cloud_init": ["user_data"]}));
+        let cleared = host.change(&first, json!({"clear_cloud_init": ["user_data"]}));
         assert!(revokes(&cleared.unwrap().spec, OTHER_KEY), "{file}");
     }
 }

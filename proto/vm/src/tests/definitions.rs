@@ -3,7 +3,7 @@
 use peerage_guest::vm::{StorageBackend, StorageUse, VmStorage};
 use serde_json::json;
 
-use super::fixtures::{TestHost, assert_refused, assert_values, domain};
+use super::fixtures::{TestHost, assert_refused, assert_values, domain, new_spec};
 use crate::domain::Domain;
 use crate::host::mounts::Mount;
 use crate::models::{CpuModel, DiskBus, NicModel};
@@ -13,70 +13,61 @@ use crate::xml::{parse, select};
 /// cockpit 14330: the installer must not boot again.
 #[test]
 fn defaults_are_those_of_a_migratable_vm() {
-    let xml = domain_xml(&TestHost::new().spec(json!({"iso": "nas/a.iso"})), "");
-    assert_values(
-        &xml,
-        &[
-            ("cpu/model", "Westmere"),
-            ("os/type@machine", "pc-q35-7.2"),
-            ("devices/disk/target@bus", "virtio"),
-            ("devices/disk/driver@cache", "none"),
-            ("devices/disk/boot@order", "1"),
-            ("devices/interface/mtu@size", "1450"),
-            ("devices/serial@type", "pty"),
-            ("devices/graphics/listen@type", "none"),
-        ],
-    );
+    let xml = domain_xml(&new_spec(json!({"iso": "nas/a.iso"})), "");
+    let expected = [
+        ("cpu/model", "Westmere"),
+        ("os/type@machine", "pc-q35-7.2"),
+        ("devices/disk/target@bus", "virtio"),
+        ("devices/disk/driver@cache", "none"),
+        ("devices/disk/boot@order", "1"),
+        ("devices/interface/mtu@size", "1450"),
+        ("devices/serial@type", "pty"),
+        ("devices/graphics/listen@type", "none"),
+    ];
+    assert_values(&xml, &expected);
 }
 
 #[test]
 fn windows_preset_meets_the_requirements_of_windows_11() {
     let plan = TestHost::new().create(json!({"os": "windows"})).unwrap();
-    assert_values(
-        &domain_xml(&plan.spec, ""),
-        &[
-            ("memory", "4194304"),
-            ("cpu/topology@cores", "2"),
-            ("os/firmware/feature@enabled", "yes"),
-            ("clock@offset", "localtime"),
-            ("features/hyperv/relaxed@state", "on"),
-            ("devices/tpm/backend@version", "2.0"),
-            ("devices/disk/target@bus", "sata"),
-            ("devices/interface/model@type", "e1000e"),
-        ],
-    );
+    let expected = [
+        ("memory", "4194304"),
+        ("cpu/topology@cores", "2"),
+        ("os/firmware/feature@enabled", "yes"),
+        ("clock@offset", "localtime"),
+        ("features/hyperv/relaxed@state", "on"),
+        ("devices/tpm/backend@version", "2.0"),
+        ("devices/disk/target@bus", "sata"),
+        ("devices/interface/model@type", "e1000e"),
+    ];
+    assert_values(&domain_xml(&plan.spec, ""), &expected);
     assert!(plan.warnings[0].contains("1450"));
 }
 
 /// terraform-provider-libvirt 1354: AppArmor permits only the files that the XML names.
 #[test]
 fn backing_chain_is_explicit_and_terminated() {
-    let xml =
-        domain_xml(&TestHost::new().spec(json!({"image": "nas/a.qcow2", "linked": true})), "");
-    assert_values(
-        &xml,
-        &[
-            ("devices/disk@type", "file"),
-            ("devices/disk/backingStore/source@file", "/mnt/nas/import/a.qcow2"),
-            ("devices/disk/backingStore/source/seclabel@relabel", "no"),
-        ],
-    );
-    assert!(
-        !select(parse(&xml).unwrap().root_element(), "devices/disk/backingStore/backingStore")[0]
-            .has_children()
-    );
+    let xml = domain_xml(&new_spec(json!({"image": "nas/a.qcow2", "linked": true})), "");
+    let expected = [
+        ("devices/disk@type", "file"),
+        ("devices/disk/backingStore/source@file", "/mnt/nas/import/a.qcow2"),
+        ("devices/disk/backingStore/source/seclabel@relabel", "no"),
+    ];
+    assert_values(&xml, &expected);
+    let document = parse(&xml).unwrap();
+    let terminator = select(document.root_element(), "devices/disk/backingStore/backingStore")[0];
+    assert!(!terminator.has_children());
 }
 
 #[test]
 fn text_stays_text() {
-    let mut spec = TestHost::new().spec(json!({}));
+    let mut spec = new_spec(json!({}));
     spec.name = "a'\"&</name><hostdev/>".to_owned();
     spec.nics[0].network = "x'/><script path='/bin/sh".to_owned();
     let domain = domain(&spec);
-    assert_eq!(
-        (&domain.name, &domain.ports[0].nic, domain.obstacles.len()),
-        (&spec.name, &spec.nics[0], 0)
-    );
+    assert_eq!(domain.name, spec.name);
+    assert_eq!(domain.ports[0].nic, spec.nics[0]);
+    assert!(domain.obstacles.is_empty());
 }
 
 #[test]
@@ -90,7 +81,7 @@ fn pending_changes_are_the_differences_from_the_running_domain() {
         "set_nets": [{"net": "net0", "to": {"network": "trunk", "tag": 6}}],
     });
     let pending =
-        domain(&spec).differences(&host.change(&spec, true, changes).unwrap().spec).unwrap();
+        domain(&spec).differences(&host.change_live(&spec, changes).unwrap().spec).unwrap();
     let items: Vec<_> = pending.iter().map(|change| change.item.as_str()).collect();
     assert_eq!(items, ["cores", "disk1", "net0"]);
 }
@@ -111,7 +102,7 @@ fn what_a_spec_cannot_express_is_listed() {
 /// libvirt 9.0 turns `monitor` off when an EPYC starts, and refuses to migrate to XML without that.
 #[test]
 fn flags_that_libvirt_adds_are_no_change_and_are_shown_to_it_again() {
-    let spec = TestHost::new().spec(json!({"hardware_revision": 1}));
+    let spec = new_spec(json!({"hardware_revision": 1}));
     let xml = domain_xml(&spec, "");
     let with_feature = |feature: &str| xml.replace("</cpu>", &format!("{feature}</cpu>"));
     let live_xml = with_feature("<feature policy='require' name='hypervisor'/>");
@@ -125,7 +116,7 @@ fn flags_that_libvirt_adds_are_no_change_and_are_shown_to_it_again() {
 
 #[test]
 fn running_host_model_is_the_model_that_it_has_become() {
-    let mut spec = TestHost::new().spec(json!({"hardware_revision": 1}));
+    let mut spec = new_spec(json!({"hardware_revision": 1}));
     let live_xml = domain_xml(&spec, "")
         .replace("</cpu>", "<feature policy='require' name='hypervisor'/></cpu>");
     let model = std::mem::replace(&mut spec.platform.cpu, crate::models::CpuModel::HostModel);
@@ -171,15 +162,12 @@ fn storages_that_cannot_stop_a_second_writer_are_recognized() {
     let option = |path| Mount::containing(table, path).unwrap().local_lock_option();
     assert_eq!(["/mnt/a/x", "/mnt/ab/x", "/mnt/ac"].map(option), [Some("nolock"), None, None]);
     let is_mandatory = |options| {
-        Mount::containing(&format!("1 0 0:9 / / rw - cifs //h/s {options}"), "/x")
-            .unwrap()
-            .has_mandatory_locks()
+        let table = format!("1 0 0:9 / / rw - cifs //h/s {options}");
+        Mount::containing(&table, "/x").unwrap().has_mandatory_locks()
     };
     assert_eq!(["rw", "rw,nobrl"].map(is_mandatory), [true, false]);
-    assert_eq!(
-        ["/mnt/ab/x", "/x"].map(|path| Mount::containing(table, path).unwrap().is_remote()),
-        [true, false]
-    );
+    let is_remote = |path| Mount::containing(table, path).unwrap().is_remote();
+    assert_eq!(["/mnt/ab/x", "/x"].map(is_remote), [true, false]);
 }
 
 #[test]

@@ -102,11 +102,11 @@ fn vm_is_refused_if_another_host_could_not_start_or_fence_it() {
 #[test]
 fn failover_needs_a_new_format_and_is_not_cloned() {
     let host = TestHost::new();
-    let spec = host.change(&host.spec(json!({})), false, json!({"failover": true})).unwrap().spec;
+    let spec = host.changed(&host.spec(json!({})), json!({"failover": true}));
     assert_eq!(spec.lowest_format(), FAILOVER_FORMAT);
     assert_eq!(host.clone_vm(&spec, json!({})).unwrap().spec.failover, None);
 
-    let off = host.change(&spec, false, json!({"failover": false})).unwrap().spec;
+    let off = host.changed(&spec, json!({"failover": false}));
     assert!(off.lowest_format() < FAILOVER_FORMAT);
-    assert!(host.change(&off, false, json!({"preferred_nodes": ["a"]})).is_err());
+    assert!(host.change(&off, json!({"preferred_nodes": ["a"]})).is_err());
 }

@@ -18,28 +18,28 @@ use crate::{Result, fail};
 
 const I440FX: &str = "pc-i440fx-7.2";
 
-pub(super) struct TestHost(pub(super) Capabilities, Cell<u128>, pub(super) Vec<String>);
+pub(super) struct TestHost {
+    pub(super) capabilities: Capabilities,
+    pub(super) unused_macs: Vec<String>,
+    next_random: Cell<u128>,
+}
 
 impl TestHost {
     pub(super) fn new() -> Self {
         let machine = "pc-q35-7.2".to_owned();
-        let cpus = vec!["Westmere".to_owned(), "host".to_owned()];
-        Self(
-            Capabilities {
-                kvm: true,
-                qemu_user: QemuUser { uid: 1, gid: 1 },
-                machines: vec![machine.clone(), I440FX.to_owned()],
-                machine,
-                i440fx: Some(I440FX.to_owned()),
-                cpus,
-                uefi: true,
-                tpm: true,
-                spice: true,
-                ..Capabilities::default()
-            },
-            Cell::new(1),
-            Vec::new(),
-        )
+        let capabilities = Capabilities {
+            kvm: true,
+            qemu_user: QemuUser { uid: 1, gid: 1 },
+            machines: vec![machine.clone(), I440FX.to_owned()],
+            machine,
+            i440fx: Some(I440FX.to_owned()),
+            cpus: vec!["Westmere".to_owned(), "host".to_owned()],
+            uefi: true,
+            tpm: true,
+            spice: true,
+            ..Capabilities::default()
+        };
+        Self { capabilities, unused_macs: Vec::new(), next_random: Cell::new(1) }
     }
 
     /// Plans a VM with one disk and one card, unless `options` says otherwise.
@@ -53,13 +53,18 @@ impl TestHost {
         self.create(options).unwrap().spec
     }
 
-    pub(super) fn change(&self, spec: &VmSpec, is_running: bool, changes: Value) -> Result<Plan> {
-        plan_change(
-            self,
-            spec,
-            is_running.then(|| domain(spec)).as_ref(),
-            &from_value(changes).unwrap(),
-        )
+    /// Plans a change of a stopped VM.
+    pub(super) fn change(&self, spec: &VmSpec, changes: Value) -> Result<Plan> {
+        plan_change(self, spec, None, &from_value(changes).unwrap())
+    }
+
+    pub(super) fn change_live(&self, spec: &VmSpec, changes: Value) -> Result<Plan> {
+        plan_change(self, spec, Some(&domain(spec)), &from_value(changes).unwrap())
+    }
+
+    #[track_caller]
+    pub(super) fn changed(&self, spec: &VmSpec, changes: Value) -> VmSpec {
+        self.change(spec, changes).unwrap().spec
     }
 
     pub(super) fn clone_vm(&self, spec: &VmSpec, options: Value) -> Result<Plan> {
@@ -69,7 +74,7 @@ impl TestHost {
 
 impl PlanHost for TestHost {
     fn capabilities(&self) -> &Capabilities {
-        &self.0
+        &self.capabilities
     }
 
     fn may_pass_devices(&self) -> bool {
@@ -85,7 +90,7 @@ impl PlanHost for TestHost {
     }
 
     fn random(&self) -> u128 {
-        self.1.replace(self.1.get() + 1)
+        self.next_random.replace(self.next_random.get() + 1)
     }
 
     fn mac_prefix(&self) -> Option<&str> {
@@ -93,7 +98,7 @@ impl PlanHost for TestHost {
     }
 
     fn unused_macs(&self) -> &[String] {
-        &self.2
+        &self.unused_macs
     }
 
     fn nvram_dir(&self) -> &str {
@@ -130,14 +135,12 @@ impl PlanHost for TestHost {
     }
 
     fn new_volume(&self, storage: &str, vm: &VmId, index: u8) -> Result<Volume> {
-        let pool = (storage == "thin").then(|| "pool".to_owned());
-        let name = format!("{vm}-{index}");
         Ok(match storage {
             "thick" | "thin" => Volume::Logical(LogicalVolume {
                 storage: Some(storage.into()),
                 group: "vg".into(),
-                pool,
-                name,
+                pool: (storage == "thin").then(|| "pool".to_owned()),
+                name: format!("{vm}-{index}"),
             }),
             _ => Volume::File(file(storage, &format!("images/{vm}/disk{index}.qcow2"))),
         })
@@ -158,12 +161,17 @@ fn file(storage: &str, file: &str) -> FileRef {
         .file(file)
 }
 
+/// Plans a VM on a new [`TestHost`].
+pub(super) fn new_spec(options: Value) -> VmSpec {
+    TestHost::new().spec(options)
+}
+
 pub(super) fn domain(spec: &VmSpec) -> Domain {
     Domain::parse(&domain_xml(spec, "/seed")).unwrap()
 }
 
 #[track_caller]
-pub(super) fn assert_refused(result: Result<impl Debug>, text: &str) {
+pub(crate) fn assert_refused(result: Result<impl Debug>, text: &str) {
     let message = result.expect_err(text).message;
     assert!(message.contains(text), "{message:?} lacks {text:?}");
 }

@@ -230,11 +230,9 @@ impl World {
         let (recipient, chosen) = self.network[index];
         if chosen.is_on_stream() {
             // The messages of a stream stay in order, so the oldest is delivered instead.
-            index = self
-                .network
-                .iter()
-                .position(|(to, message)| *to == recipient && message.is_on_stream())
-                .unwrap();
+            let mut queue = self.network.iter();
+            index =
+                queue.position(|(to, message)| *to == recipient && message.is_on_stream()).unwrap();
         }
         let (_, message) = self.network[index];
         let is_duplicated = !message.is_on_stream() && self.rng.random_bool(self.fault_rate);
@@ -255,11 +253,8 @@ impl World {
                 let trace = &self.trace;
                 let owner = hosts.iter().position(Host::may_run).expect("an owner");
                 assert!(hosts[owner].is_running || self.had_power_cut, "it is down: {trace:#?}");
-                assert_eq!(
-                    (hosts[1 - owner].disk, hosts[1 - owner].has_memory),
-                    (None, false),
-                    "{trace:#?}"
-                );
+                let loser = hosts[1 - owner];
+                assert_eq!((loser.disk, loser.has_memory), (None, false), "{trace:#?}");
                 return owner;
             }
             self.step();

@@ -3,7 +3,7 @@
 use peerage_guest::vm::ByteSize;
 use serde_json::{Value, json};
 
-use super::fixtures::{TestHost, assert_refused, assert_values, domain};
+use super::fixtures::{TestHost, assert_refused, assert_values, domain, new_spec};
 use crate::domain::Domain;
 use crate::format::{FIRST_FORMAT, HARDWARE_FORMAT, Stored as _};
 use crate::render::domain_xml;
@@ -62,7 +62,7 @@ fn each_setting_is_pending_until_a_restart_and_is_read_back_from_the_running_vm(
     let host = TestHost::new();
     let old = first_revision(&host, "linux");
     for (item, change) in single_changes() {
-        let new = host.change(&old, true, change.clone()).unwrap().spec;
+        let new = host.change_live(&old, change.clone()).unwrap().spec;
 
         let pending = domain(&old).differences(&new).unwrap();
         assert!(pending.iter().any(|one| one.item.as_str() == item), "{change}: {pending:?}");
@@ -87,7 +87,7 @@ fn emulated_scsi_controller_is_pending_and_is_read_back() {
             host.spec(json!({"disks": disks, "hardware": {"scsi_controller": "virtio-scsi-pci"}}));
         for model in ["lsi", "megasas", "pvscsi"] {
             let change = json!({"hardware": {"scsi_controller": model}});
-            let new = host.change(&old, true, change).unwrap().spec;
+            let new = host.change_live(&old, change).unwrap().spec;
             assert_ne!(domain(&old).differences(&new).unwrap(), [], "{model}");
             assert_eq!(domain(&new).obstacles, [""; 0], "{model}");
             assert_eq!(domain_xml(&domain(&new).running_spec(&old), ""), domain_xml(&new, ""));
@@ -100,7 +100,7 @@ fn format_is_new_exactly_if_the_first_cannot_hold_the_hardware() {
     let host = TestHost::new();
     let old = first_revision(&host, "linux");
     for (_, change) in single_changes() {
-        let plan = host.change(&old, false, change.clone()).unwrap();
+        let plan = host.change(&old, change.clone()).unwrap();
         let stored = json!(plan.spec).to_string();
         let new_keys = ["revision", "settings", "cd_port", "further_cds", "queues"];
         let has_new_key = new_keys.iter().any(|key| stored.contains(&format!("\"{key}\"")));
@@ -119,7 +119,7 @@ fn vm_of_revision_1_keeps_its_hardware_and_format_through_ordinary_changes() {
             "add_disks": [{"storage": "nas"}],
             "add_nets": [{"network": "lan"}],
         });
-        let spec = host.change(&first_revision(&host, os), false, changes).unwrap().spec;
+        let spec = host.changed(&first_revision(&host, os), changes);
         assert_eq!(spec.lowest_format(), FIRST_FORMAT);
         assert_eq!(domain(&spec).running_spec(&spec), spec);
         assert_eq!(host.clone_vm(&spec, json!({})).unwrap().spec.lowest_format(), FIRST_FORMAT);
@@ -133,7 +133,7 @@ fn vm_of_revision_1_keeps_its_hardware_and_format_through_ordinary_changes() {
 fn upgrade_adds_the_tuning_and_moves_no_device() {
     let host = TestHost::new();
     let old = first_revision(&host, "windows");
-    let new = host.change(&old, true, json!({"upgrade_hardware": true})).unwrap().spec;
+    let new = host.change_live(&old, json!({"upgrade_hardware": true})).unwrap().spec;
     let pending = domain(&old).differences(&new).unwrap();
     let items: Vec<&str> = pending.iter().map(|change| change.item.as_str()).collect();
     assert_eq!(
@@ -141,14 +141,14 @@ fn upgrade_adds_the_tuning_and_moves_no_device() {
         ["free_page_reporting", "generation_id", "hardware_revision", "hyperv", "pci_controllers"]
     );
 
-    let again = host.change(&new, false, json!({"upgrade_hardware": true})).unwrap();
+    let again = host.change(&new, json!({"upgrade_hardware": true})).unwrap();
     assert_eq!(again.spec, new);
     assert!(again.warnings[0].contains("already has"));
 }
 
 fn host_with_machine(machine: &str) -> TestHost {
     let mut host = TestHost::new();
-    host.0.machines.push(machine.to_owned());
+    host.capabilities.machines.push(machine.to_owned());
     host
 }
 
@@ -165,7 +165,7 @@ fn disks_use_io_threads_only_from_qemu_9_on() {
         ("pc-q35-rhel10.0.0", true),
     ] {
         let host = host_with_machine(machine);
-        let changed = host.change(&newer, false, json!({"onboot": true})).unwrap().spec;
+        let changed = host.changed(&newer, json!({"onboot": true}));
         for spec in [host.spec(json!({})), changed] {
             assert_eq!(domain_xml(&spec, "").contains("iothread='1'"), is_used, "{machine}");
             assert_eq!(domain(&spec).running_spec(&spec).platform, spec.platform, "{machine}");
@@ -181,17 +181,15 @@ fn new_vm_has_io_threads_native_io_and_free_page_reporting() {
     let mut spec = host_with_machine("pc-q35-10.0").spec(json!({"disks": disks}));
     spec.disks[0].chain.size = ByteSize::gib(1024);
     let xml = domain_xml(&spec, "");
-    assert_values(
-        &xml,
-        &[
-            ("iothreads", "2"),
-            ("devices/disk/driver@io", "native"),
-            ("devices/disk/driver@iothread", "1"),
-            ("devices/disk/driver/metadata_cache/max_size", "134217728"),
-            ("devices/controller/driver@iothread", "2"),
-            ("devices/memballoon@freePageReporting", "on"),
-        ],
-    );
+    let expected = [
+        ("iothreads", "2"),
+        ("devices/disk/driver@io", "native"),
+        ("devices/disk/driver@iothread", "1"),
+        ("devices/disk/driver/metadata_cache/max_size", "134217728"),
+        ("devices/controller/driver@iothread", "2"),
+        ("devices/memballoon@freePageReporting", "on"),
+    ];
+    assert_values(&xml, &expected);
     // libvirt refuses native I/O with the page cache, and would fill the gap with an LSI controller.
     assert_eq!(xml.matches("native").count(), 1);
     assert_eq!(xml.matches("model='virtio-scsi'").count(), 2);
@@ -200,28 +198,27 @@ fn new_vm_has_io_threads_native_io_and_free_page_reporting() {
 #[test]
 fn windows_with_a_driver_cd_has_virtio_devices_and_synthetic_timers() {
     let options = json!({"os": "windows", "iso": "nas/setup.iso", "drivers": "nas/virtio.iso"});
-    let spec = TestHost::new().spec(options);
+    let spec = new_spec(options);
     let images: Vec<String> = spec.cd_images().map(|image| image.label()).collect();
     assert_eq!(images, ["nas/setup.iso", "nas/virtio.iso"]);
-    assert_values(
-        &domain_xml(&spec, ""),
-        &[
-            ("devices/disk/target@bus", "scsi"),
-            ("devices/interface/model@type", "virtio"),
-            ("features/hyperv/stimer@state", "on"),
-            ("features/hyperv/ipi@state", "on"),
-        ],
-    );
+    let expected = [
+        ("devices/disk/target@bus", "scsi"),
+        ("devices/interface/model@type", "virtio"),
+        ("features/hyperv/stimer@state", "on"),
+        ("features/hyperv/ipi@state", "on"),
+    ];
+    assert_values(&domain_xml(&spec, ""), &expected);
 }
 
 #[test]
 fn enlightenment_that_the_host_lacks_is_left_out_with_those_that_need_it() {
     let mut host = TestHost::new();
-    host.0.enlightenments = ["relaxed", "vapic", "vpindex", "stimer"].map(String::from).into();
+    host.capabilities.enlightenments =
+        ["relaxed", "vapic", "vpindex", "stimer"].map(String::from).into();
     let spec = host.spec(json!({"os": "windows"}));
     assert_eq!(spec.platform.hyperv().to_string(), "relaxed,vapic,spinlocks,time,vpindex");
     let change = json!({"hardware": {"hyperv": "vpindex,ipi"}});
-    assert_refused(host.change(&spec, false, change), "lacks Hyper-V's ipi");
+    assert_refused(host.change(&spec, change), "lacks Hyper-V's ipi");
 }
 
 /// terraform-provider-proxmox 2172: the other disks moved when one was removed.
@@ -235,7 +232,7 @@ fn adding_and_removing_devices_moves_no_other() {
         "add_disks": [{"storage": "nas", "bus": "sata", "port": 9}],
         "hardware": {"watchdog": "reset", "sound": "ich9"},
     });
-    let new = host.change(&old, false, changes).unwrap().spec;
+    let new = host.changed(&old, changes);
 
     assert_eq!(new.disks[1], old.disks[2]);
     let mut addresses = new.platform.settings.pci_addresses.0.clone();
@@ -247,7 +244,7 @@ fn adding_and_removing_devices_moves_no_other() {
 #[test]
 fn cd_drive_gives_way_to_a_disk_on_its_port() {
     let disks = json!([{"storage": "nas", "bus": "sata", "port": 0}]);
-    let vm = TestHost::new().spec(json!({"disks": disks})).to_details();
+    let vm = new_spec(json!({"disks": disks})).to_details();
     assert_eq!(vm.disks[0].port, Some(0));
     assert_eq!(vm.cds[0].port, 1);
 }
@@ -263,10 +260,10 @@ fn change_of_chipset_moves_what_the_new_one_cannot_have() {
     });
     let old = host.spec(options);
     let mut change = json!({"hardware": {"machine": "q35"}});
-    assert_refused(host.change(&old, false, change.clone()), "disk1 is on IDE");
+    assert_refused(host.change(&old, change.clone()), "disk1 is on IDE");
 
     change["set_disks"] = json!([{"disk": "disk1", "to": {"bus": "sata"}}]);
-    let vm = host.change(&old, false, change).unwrap().spec.to_details();
+    let vm = host.changed(&old, change).to_details();
     assert!(vm.cds.iter().all(|cd| cd.bus == "sata"));
     assert_eq!(vm.nets[0].address.unwrap().to_string(), "00:08.0");
 }
@@ -274,13 +271,13 @@ fn change_of_chipset_moves_what_the_new_one_cannot_have() {
 #[test]
 fn level_is_qemu64_with_flags_and_a_flag_can_override_it() {
     let mut host = TestHost::new();
-    host.0.cpus.push("x86-64-v3".to_owned());
+    host.capabilities.cpus.push("x86-64-v3".to_owned());
     let spec = host.spec(json!({"cpu": "X86-64-v3", "hardware": {"cpu_flags": "+pcid"}}));
     assert_eq!(domain(&spec).platform.cpu.as_str(), "x86-64-v3");
     assert_eq!(domain(&spec).platform.settings.cpu_flags.to_string(), "+pcid");
     assert_refused(host.create(json!({"cpu": "x86-64-v4"})), "cannot run");
 
-    let spec = host.change(&spec, false, json!({"hardware": {"cpu_flags": "-avx2"}})).unwrap().spec;
+    let spec = host.changed(&spec, json!({"hardware": {"cpu_flags": "-avx2"}}));
     let xml = domain_xml(&spec, "");
     assert_values(&xml, &[("cpu/model", "qemu64"), ("cpu/feature@policy", "disable")]);
     assert_eq!(xml.matches("'avx2'").count(), 1);
@@ -289,7 +286,7 @@ fn level_is_qemu64_with_flags_and_a_flag_can_override_it() {
 #[test]
 fn numa_nodes_add_up_to_the_memory_and_the_cores() {
     let hardware = json!({"sockets": 3, "numa": true});
-    let spec = TestHost::new().spec(json!({"memory": 100 << 20, "hardware": hardware}));
+    let spec = new_spec(json!({"memory": 100 << 20, "hardware": hardware}));
     let xml = domain_xml(&spec, "");
     let document = parse(&xml).unwrap();
     let cells = select(document.root_element(), "cpu/numa/cell");
@@ -315,12 +312,12 @@ fn firmware_changes_only_while_stopped_and_never_reuses_its_variables() {
     assert_values(&domain_xml(&old, ""), &[("os/loader", "/usr/share/OVMF/OVMF_CODE.fd")]);
 
     let same = json!({"firmware": "uefi", "hardware": {"firmware_size": "2m"}});
-    assert_eq!(host.change(&old, true, same).unwrap().spec, old);
+    assert_eq!(host.change_live(&old, same).unwrap().spec, old);
 
     let larger = json!({"hardware": {"firmware_size": "4m"}});
-    assert_refused(host.change(&old, true, larger.clone()), "stop it");
-    assert_refused(host.change(&old, true, json!({"hardware": {"tpm": "tis"}})), "stop it");
-    let new = host.change(&old, false, larger).unwrap().spec;
+    assert_refused(host.change_live(&old, larger.clone()), "stop it");
+    assert_refused(host.change_live(&old, json!({"hardware": {"tpm": "tis"}})), "stop it");
+    let new = host.changed(&old, larger);
     assert_eq!(json!(new.to_details().hardware.firmware_size), "4m");
     assert_ne!(new.platform.nvram, old.platform.nvram);
 }
@@ -330,11 +327,11 @@ fn firmware_state_is_kept_if_it_is_protected_or_its_size_is_unknown() {
     let host = TestHost::new();
     let mut spec = host.spec(json!({"os": "windows"}));
     let size = json!({"hardware": {"firmware_size": "4m"}});
-    assert_refused(host.change(&spec, false, size), "is unknown");
+    assert_refused(host.change(&spec, size), "is unknown");
 
     spec.protection = true;
     for change in [json!({"firmware": "bios"}), json!({"hardware": {"tpm": "none"}})] {
-        assert_refused(host.change(&spec, false, change), "is protected");
+        assert_refused(host.change(&spec, change), "is protected");
     }
 }
 
@@ -342,7 +339,7 @@ fn firmware_state_is_kept_if_it_is_protected_or_its_size_is_unknown() {
 fn no_device_is_given_an_address_that_the_request_names() {
     let disk = json!({"storage": "nas"});
     let nets = json!([{"network": "lan", "address": "00:12.0"}]);
-    let spec = TestHost::new().spec(json!({"disks": [disk, disk, disk], "nets": nets}));
+    let spec = new_spec(json!({"disks": [disk, disk, disk], "nets": nets}));
     assert_eq!(spec.disks[2].address, Some([0, 0x13, 0]));
 }
 
@@ -352,19 +349,19 @@ fn long_serial_number_cannot_move_to_a_bus_that_cuts_it() {
     let disk = json!({"storage": "nas", "bus": "scsi", "serial": "x".repeat(36)});
     let spec = host.spec(json!({"disks": [disk]}));
     let change = json!({"set_disks": [{"disk": "disk0", "to": {"bus": "virtio"}}]});
-    assert_refused(host.change(&spec, false, change), "only 20 characters");
+    assert_refused(host.change(&spec, change), "only 20 characters");
 }
 
 #[test]
 fn flag_that_is_added_to_a_running_host_model_is_pending() {
     let mut host = TestHost::new();
-    host.0.cpus.push("host-model".to_owned());
+    host.capabilities.cpus.push("host-model".to_owned());
     let spec = host.spec(json!({"cpu": "host-model"}));
     let expanded = json!({"cpu": "Westmere", "hardware": {"cpu_flags": "+hypervisor,+pcid"}});
-    let running = domain(&host.change(&spec, false, expanded).unwrap().spec);
+    let running = domain(&host.changed(&spec, expanded));
     assert_eq!(running.differences(&spec).unwrap(), []);
 
-    let changed = host.change(&spec, true, json!({"hardware": {"cpu_flags": "-pcid"}})).unwrap();
+    let changed = host.change_live(&spec, json!({"hardware": {"cpu_flags": "-pcid"}})).unwrap();
     assert_eq!(running.differences(&changed.spec).unwrap()[0].item.as_str(), "cpu_flags");
 }
 
@@ -385,8 +382,8 @@ fn settings_that_a_spec_would_drop_are_obstacles() {
 #[test]
 fn contradictory_settings_are_refused_at_their_field() {
     let mut host = TestHost::new();
-    host.0.processor.flags.insert("pcid".to_owned());
-    host.0.displays = vec!["vga".to_owned(), "cirrus".to_owned()];
+    host.capabilities.processor.flags.insert("pcid".to_owned());
+    host.capabilities.displays = vec!["vga".to_owned(), "cirrus".to_owned()];
     let setting = |hardware: Value| json!({"cores": 3, "hardware": hardware});
     let disk = |mut disk: Value| {
         disk["storage"] = json!("nas");
@@ -453,7 +450,7 @@ fn setting_without_an_effect_says_so() {
     let mut spec = host.spec(json!({}));
     spec.disks[0].is_direct = false;
     let change = json!({"set_disks": [{"disk": "disk0", "to": {"cache": "directsync"}}]});
-    let plan = host.change(&spec, false, change).unwrap();
+    let plan = host.change(&spec, change).unwrap();
     assert!(plan.warnings[0].contains("its cache mode is writethrough"));
 }
 
@@ -461,10 +458,10 @@ fn setting_without_an_effect_says_so() {
 fn other_number_of_cores_does_not_change_the_chosen_sockets() {
     let host = TestHost::new();
     let old = host.spec(json!({"cores": 2, "hardware": {"sockets": 2}}));
-    assert_refused(host.change(&old, false, json!({"cores": 3})), "sockets");
+    assert_refused(host.change(&old, json!({"cores": 3})), "sockets");
 
     let old = host.spec(json!({"hardware_revision": 1, "cores": 2, "hardware": {"sockets": 2}}));
-    let plan = host.change(&old, false, json!({"cores": 3})).unwrap();
+    let plan = host.change(&old, json!({"cores": 3})).unwrap();
     assert!(plan.warnings.concat().contains("sockets becomes 3"));
 }
 
@@ -474,12 +471,12 @@ fn machine_type_without_support_for_a_generation_id_gets_none() {
     let mut old = first_revision(&host, "linux");
     old.platform.machine = "pc-q35-2.10".to_owned();
     let mut upgrade = json!({"upgrade_hardware": true});
-    host.change(&old, false, upgrade.clone()).unwrap();
+    host.change(&old, upgrade.clone()).unwrap();
 
     old.platform.machine = "pc-q35-2.4".to_owned();
-    assert_refused(host.change(&old, false, upgrade.clone()), "--generation-id none");
+    assert_refused(host.change(&old, upgrade.clone()), "--generation-id none");
     upgrade["hardware"] = json!({"generation_id": "none"});
-    host.change(&old, false, upgrade).unwrap();
+    host.change(&old, upgrade).unwrap();
 }
 
 #[test]
@@ -487,7 +484,7 @@ fn firmware_of_an_unknown_size_asks_for_a_start_only_if_that_can_show_it() {
     let host = TestHost::new();
     let resize = |spec: &VmSpec| {
         let changes = json!({"hardware": {"firmware_size": "4m"}});
-        host.change(spec, false, changes).unwrap_err().message
+        host.change(spec, changes).unwrap_err().message
     };
     assert!(resize(&host.spec(json!({"firmware": "uefi"}))).contains("start the VM once"));
 

@@ -3,7 +3,7 @@
 use serde_json::{from_value, json};
 
 use super::backups::restore;
-use super::fixtures::{TestHost, assert_refused, domain};
+use super::fixtures::{TestHost, assert_refused, domain, new_spec};
 use crate::plan::{Plan, RestoreSource, plan_restore};
 use crate::settings::SpicePort;
 use crate::snapshot::rolled_back_spec;
@@ -78,8 +78,8 @@ fn restore_drops_what_the_host_lacks_and_says_so() {
     saved.platform.machine = "pc-i440fx-99.0".to_owned();
     saved.platform.cores = 10;
     saved.platform.settings.sockets = 5;
-    host.0.spice = false;
-    host.0.processor.flags.insert("aes".to_owned());
+    host.capabilities.spice = false;
+    host.capabilities.processor.flags.insert("aes".to_owned());
 
     let Plan { spec, warnings, .. } = restore(&host, &saved, json!({})).unwrap();
     assert_eq!(spec.platform.machine, "pc-i440fx-7.2");
@@ -115,7 +115,7 @@ fn rollback_restores_the_drives_but_not_the_choice_of_what_is_backed_up() {
         "remove_cds": ["cdrom1"],
         "set_disks": [{"disk": "disk0", "to": {"bus": "sata", "backup": false}}],
     });
-    let current = host.change(&saved, false, changes).unwrap().spec;
+    let current = host.changed(&saved, changes);
 
     let mut expected = saved.clone();
     expected.disks[0].settings.backup = false;
@@ -124,7 +124,7 @@ fn rollback_restores_the_drives_but_not_the_choice_of_what_is_backed_up() {
 
 #[test]
 fn closed_spice_port_is_an_edit_and_no_rollback_opens_it() {
-    let closed = TestHost::new().spec(json!({"hardware": {"spice": true}}));
+    let closed = new_spec(json!({"hardware": {"spice": true}}));
     let mut open = closed.clone();
     open.platform.settings.spice_port = Some(SpicePort { address: None, port: Some(5901) });
 

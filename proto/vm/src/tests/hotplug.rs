@@ -17,7 +17,7 @@ use crate::spec::{Disk, VmSpec};
 fn change(options: Value, changes: Value) -> (VmSpec, VmSpec) {
     let host = TestHost::new();
     let old = host.spec(options);
-    let new = host.change(&old, true, changes).unwrap().spec;
+    let new = host.change_live(&old, changes).unwrap().spec;
     (old, new)
 }
 
@@ -27,10 +27,8 @@ fn every_disk_and_card_that_a_vm_may_have_can_be_plugged_in() {
     let disks = vec![json!({"storage": "nas", "size": 1 << 20}); 9];
     let nets = vec![json!({"network": "trunk"}); 7];
     for machine in ["q35", "i440fx"] {
-        let (old, new) = change(
-            json!({"hardware": {"machine": machine}}),
-            json!({"add_disks": disks, "add_nets": nets}),
-        );
+        let changes = json!({"add_disks": disks, "add_nets": nets});
+        let (old, new) = change(json!({"hardware": {"machine": machine}}), changes);
         let live = domain(&old);
         for disk in &new.disks[1..] {
             assert!(matches!(disk_steps(&new, &live, disk).unwrap()[..], [DiskStep::Plug(_)]));
@@ -77,11 +75,9 @@ fn new_vlan_tag_reconnects_the_card() {
 }
 
 #[test]
-fn vm_without_the_bridge_is_told_how_to_get_it() {
-    let (old, new) = change(
-        json!({"hardware_revision": 1}),
-        json!({"add_disks": [{"storage": "nas", "size": 1 << 20}]}),
-    );
+fn vm_without_the_bridge_is_advised_to_upgrade() {
+    let changes = json!({"add_disks": [{"storage": "nas", "size": 1 << 20}]});
+    let (old, new) = change(json!({"hardware_revision": 1}), changes);
     assert_refused(disk_steps(&new, &domain(&old), &new.disks[1]), "--upgrade-hardware");
 }
 
@@ -103,7 +99,7 @@ fn revert_keeps_host_model() {
     let mut live = domain(&old);
     live.platform.cpu = CpuModel::Named("Westmere".to_owned());
     live.platform.settings.cpu_flags = "+hypervisor,+aes".parse().unwrap();
-    let changed = host.change(&old, true, json!({"cores": 3})).unwrap().spec;
+    let changed = host.change_live(&old, json!({"cores": 3})).unwrap().spec;
 
     let revert = VmChanges { revert: true, ..VmChanges::default() };
     let reverted = plan_change(&host, &changed, Some(&live), &revert).unwrap().spec;

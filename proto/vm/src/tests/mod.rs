@@ -10,7 +10,7 @@ mod cloud_init_changes;
 mod definitions;
 mod failover;
 mod failover_checks;
-mod fixtures;
+pub(crate) mod fixtures;
 mod handover;
 mod hardware;
 mod hardware_copies;

@@ -3,9 +3,9 @@
 use std::sync::LazyLock;
 
 use peerage_guest::vm::passthrough::DeviceMappings;
-use serde_json::{Value, from_value, json};
+use serde_json::{from_value, json};
 
-use super::fixtures::{TestHost, domain};
+use super::fixtures::{TestHost, domain, new_spec};
 use crate::domain::Domain;
 use crate::format::{HARDWARE_FORMAT, Stored as _};
 use crate::passthrough::{Function, Inventory, NamedInventory};
@@ -46,28 +46,21 @@ fn definition(spec: &VmSpec) -> String {
     assigned_domain_xml(spec, "/seed", &test_devices().assignments(spec))
 }
 
-fn changed(spec: &VmSpec, changes: Value) -> VmSpec {
-    TestHost::new().change(spec, false, changes).unwrap().spec
-}
-
 /// virt-manager 303: the ports of a card did not work on separate buses.
 #[test]
 fn functions_of_a_card_share_a_slot_behind_their_own_port() {
     let devices =
         json!([{"name": "gpu", "x_vga": true}, {"name": "hba", "rombar": false}, {"name": "key"}]);
-    let spec = TestHost::new().spec(json!({"devices": devices}));
-    let spec = changed(&spec, json!({"boot": ["device-hba", "disk0"], "template": true}));
+    let spec = new_spec(json!({"devices": devices}));
+    let spec =
+        TestHost::new().changed(&spec, json!({"boot": ["device-hba", "disk0"], "template": true}));
     assert_eq!(spec.lowest_format(), HARDWARE_FORMAT);
 
     let defined = Domain::parse(&definition(&spec)).unwrap();
     let hostdevs = defined.devices.pci.iter().map(|hostdev| {
         let flags = [hostdev.rom.is_some(), hostdev.rombar, hostdev.x_vga].map(u8::from);
-        format!(
-            "{} {:?} {flags:?} {:?}",
-            hostdev.source,
-            hostdev.address.unwrap(),
-            hostdev.boot_order
-        )
+        let address = hostdev.address.unwrap();
+        format!("{} {address:?} {flags:?} {:?}", hostdev.source, hostdev.boot_order)
     });
     let expected = [
         "0000:0f:00.0 [2, 0, 0] [1, 1, 1] None",
@@ -82,7 +75,7 @@ fn functions_of_a_card_share_a_slot_behind_their_own_port() {
 
 #[test]
 fn stored_spec_has_no_address_or_file_of_the_host() {
-    let spec = TestHost::new().spec(json!({"devices": [{"name": "gpu"}]}));
+    let spec = new_spec(json!({"devices": [{"name": "gpu"}]}));
     let mut stored = serde_json::to_value(&spec).unwrap();
     assert!(!stored.to_string().contains("0f:00") && !stored.to_string().contains(".rom"));
 
@@ -95,9 +88,9 @@ fn stored_spec_has_no_address_or_file_of_the_host() {
 /// vm-bhyve 526: adding a device moved the others, and Windows took them for new ones.
 #[test]
 fn devices_keep_their_addresses_while_others_come_and_go() {
-    let first = TestHost::new().spec(json!({"devices": [{"name": "gpu"}, {"name": "hba"}]}));
+    let first = new_spec(json!({"devices": [{"name": "gpu"}, {"name": "hba"}]}));
     let changes = json!({"remove_devices": ["gpu"], "add_devices": [{"name": "key"}, {"name": "hba", "rombar": false}]});
-    let second = changed(&first, changes);
+    let second = TestHost::new().changed(&first, changes);
     assert_eq!(second.devices[0].address, first.devices[1].address);
     assert_eq!((&second.platform, &second.nics), (&first.platform, &first.nics));
 
@@ -111,9 +104,8 @@ fn empty_port_is_used_before_another_is_added() {
     let hardware = json!({"pci_controllers": "pcie-root-port=00:1d.0"});
     let disks = json!([{"storage": "nas", "bus": "sata"}]);
     let devices = json!([{"name": "gpu"}, {"name": "hba"}]);
-    let plan = TestHost::new()
-        .create(json!({"hardware": hardware, "devices": devices, "disks": disks, "nets": []}))
-        .unwrap();
+    let options = json!({"hardware": hardware, "devices": devices, "disks": disks, "nets": []});
+    let plan = TestHost::new().create(options).unwrap();
     assert_eq!(Vec::from_iter(plan.spec.devices.iter().map(|device| device.address[0])), [1, 2]);
     assert_eq!(plan.spec.platform.settings.pci_controllers.0.len(), 2);
     assert!(plan.warnings.iter().any(|warning| warning.contains("another PCI Express port")));
@@ -121,8 +113,8 @@ fn empty_port_is_used_before_another_is_added() {
 
 #[test]
 fn device_follows_a_change_of_the_chipset() {
-    let spec = TestHost::new().spec(json!({"devices": [{"name": "gpu"}]}));
-    let spec = changed(&spec, json!({"hardware": {"machine": "pc-i440fx-7.2"}}));
+    let spec = new_spec(json!({"devices": [{"name": "gpu"}]}));
+    let spec = TestHost::new().changed(&spec, json!({"hardware": {"machine": "pc-i440fx-7.2"}}));
     assert_eq!(spec.devices[0].address[0], 0);
     assert!(!spec.to_details().devices[0].pcie);
 
@@ -132,7 +124,7 @@ fn device_follows_a_change_of_the_chipset() {
         (json!({"name": "key", "rombar": false}), "device"),
         (json!({"name": "other"}), "device"),
     ] {
-        let error = TestHost::new().change(&spec, false, json!({"add_devices": [device]}));
+        let error = TestHost::new().change(&spec, json!({"add_devices": [device]}));
         assert_eq!(error.unwrap_err().field.as_deref(), Some(field));
     }
 }

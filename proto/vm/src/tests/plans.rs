@@ -4,7 +4,7 @@ use peerage_guest::vm::ByteSize;
 use serde_json::json;
 
 use super::fixtures::{TestHost, assert_refused, domain};
-use crate::plan::{EMULATION_WARNING, Fill};
+use crate::plan::{EMULATION_WARNING, Fill, Plan};
 
 #[test]
 fn wrong_options_are_refused() {
@@ -51,18 +51,18 @@ fn disk_never_cuts_off_its_image() {
 fn host_without_kvm_warns_and_one_without_a_package_names_it() {
     let mut host = TestHost::new();
     assert!(host.create(json!({})).unwrap().warnings.is_empty());
-    host.0.kvm = false;
-    host.0.tpm = false;
+    host.capabilities.kvm = false;
+    host.capabilities.tpm = false;
     assert_eq!(host.create(json!({})).unwrap().warnings, [EMULATION_WARNING]);
     assert_refused(host.create(json!({"os": "windows"})), "swtpm-tools");
-    host.0.uefi = false;
+    host.capabilities.uefi = false;
     assert_refused(host.create(json!({"firmware": "uefi"})), "ovmf");
 }
 
 #[test]
 fn changes_that_lose_data_or_name_no_device_are_refused() {
     let host = TestHost::new();
-    let spec = host.change(&host.spec(json!({})), false, json!({"protection": true})).unwrap().spec;
+    let spec = host.changed(&host.spec(json!({})), json!({"protection": true}));
     for (changes, text) in [
         (json!({"grow_disks": [{"disk": "disk0", "size": ByteSize::gib(10)}]}), "shrinking"),
         (json!({"grow_disks": [{"disk": "disk0", "size": u64::MAX, "relative": true}]}), "100 GiB"),
@@ -72,7 +72,7 @@ fn changes_that_lose_data_or_name_no_device_are_refused() {
         (json!({"boot": ["disk0", "disk0"]}), "only once"),
         (json!({"template": true}), "stop it"),
     ] {
-        assert_refused(host.change(&spec, true, changes), text);
+        assert_refused(host.change_live(&spec, changes), text);
     }
 }
 
@@ -85,7 +85,7 @@ fn devices_keep_their_addresses_and_all_of_them_fit() {
         "add_disks": vec![json!({"storage": "nas"}); 9],
         "add_nets": vec![json!({"network": "lan"}); 7],
     });
-    let full = host.change(&host.spec(json!({})), true, all).unwrap().spec;
+    let full = host.change_live(&host.spec(json!({})), all).unwrap().spec;
     let addresses = |spec| {
         let domain = domain(spec);
         let nics = domain.ports.iter().filter_map(|port| port.nic.address);
@@ -94,10 +94,7 @@ fn devices_keep_their_addresses_and_all_of_them_fit() {
     };
     let mut before = addresses(&full);
     assert!(before.len() == 18 && before.is_sorted_by(|a, b| a < b));
-    let fewer = host
-        .change(&full, false, json!({"remove_disks": ["disk0"], "remove_nets": ["net0"]}))
-        .unwrap()
-        .spec;
+    let fewer = host.changed(&full, json!({"remove_disks": ["disk0"], "remove_nets": ["net0"]}));
     before.remove(8);
     assert_eq!(addresses(&fewer), before[1..]);
     assert_eq!(fewer.boot, ["disk1", "cdrom"]);
@@ -109,12 +106,11 @@ fn disk_in_use_is_only_detached_and_its_volume_is_never_reused() {
     let host = TestHost::new();
     let spec = host.spec(json!({}));
     let swap = json!({"remove_disks": ["disk0"], "add_disks": [{"storage": "nas"}]});
-    let disks = |is_running| {
-        let spec = host.change(&spec, is_running, swap.clone()).unwrap().spec;
-        spec.disks.iter().map(|disk| (disk.index, disk.is_detached)).collect::<Vec<_>>()
+    let disks = |plan: Plan| {
+        Vec::from_iter(plan.spec.disks.iter().map(|disk| (disk.index, disk.is_detached)))
     };
-    assert_eq!(disks(true), [(0, true), (1, false)]);
-    assert_eq!(disks(false), [(1, false)]);
+    assert_eq!(disks(host.change_live(&spec, swap.clone()).unwrap()), [(0, true), (1, false)]);
+    assert_eq!(disks(host.change(&spec, swap).unwrap()), [(1, false)]);
 }
 
 #[test]
@@ -144,30 +140,23 @@ fn clone_shares_no_identity_with_its_source() {
 #[test]
 fn only_a_template_has_linked_clones_and_only_where_its_storage_allows() {
     let host = TestHost::new();
-    let template =
-        |options| host.change(&host.spec(options), false, json!({"template": true})).unwrap().spec;
+    let template = |options| host.changed(&host.spec(options), json!({"template": true}));
     let template_on = |storage| template(json!({"disks": [{"storage": storage}]}));
     let fill =
         |storage, options| host.clone_vm(&template_on(storage), options).unwrap().fills.remove(0).1;
-    assert_refused(
-        host.clone_vm(&host.spec(json!({})), json!({"linked": true})),
-        "only a template",
-    );
+    let ordinary = host.spec(json!({}));
+    assert_refused(host.clone_vm(&ordinary, json!({"linked": true})), "only a template");
     assert_refused(host.clone_vm(&template_on("thick"), json!({"linked": true})), "full copy");
-    assert_refused(
-        host.change(&template_on("nas"), false, json!({"remove_disks": ["disk0"]})),
-        "template",
-    );
+    let removal = json!({"remove_disks": ["disk0"]});
+    assert_refused(host.change(&template_on("nas"), removal), "template");
     assert!(matches!(fill("thin", json!({})), Fill::Snapshot(_)));
     assert!(matches!(fill("thick", json!({})), Fill::Copy(_)));
     assert!(matches!(fill("nas", json!({"storage": "other"})), Fill::Copy(_)));
 
     let source = template(json!({"image": "nas/a.qcow2", "linked": true}));
     let clone = host.clone_vm(&source, json!({})).unwrap().spec;
-    assert_eq!(
-        clone.bases().map(|base| base.path()).collect::<Vec<_>>(),
-        [&source.disks[0].path(), "/mnt/nas/import/a.qcow2"]
-    );
+    let bases: Vec<_> = clone.bases().map(|base| base.path()).collect();
+    assert_eq!(bases, [&source.disks[0].path(), "/mnt/nas/import/a.qcow2"]);
 }
 
 #[test]
@@ -194,10 +183,10 @@ fn new_cards_get_the_addresses_that_are_known_to_be_unused() {
     let mut host = TestHost::new();
     let unused = ["02:00:00:00:00:01", "02:00:00:00:00:02", "02:00:00:00:00:03"];
     let source = host.spec(json!({}));
-    host.2 = unused.map(str::to_owned).into();
+    host.unused_macs = unused.map(str::to_owned).into();
 
     let created = host.spec(json!({"nets": [{"network": "lan"}, {"network": "lan"}]}));
-    let changed = host.change(&created, false, json!({"add_nets": [{"network": "lan"}]})).unwrap();
+    let changed = host.change(&created, json!({"add_nets": [{"network": "lan"}]})).unwrap();
     assert_eq!(Vec::from_iter(changed.spec.nics.iter().map(|nic| &nic.mac)), unused);
     assert_eq!(host.clone_vm(&source, json!({})).unwrap().spec.nics[0].mac, unused[0]);
 }

@@ -155,10 +155,8 @@ tpmstate0: local:b,version=v2.0\nsmbios1: serial=YSxi,base64=1\nsockets: 2\ncore
 fn host_device_keeps_its_port_even_if_it_is_left_out() {
     let lines =
         "machine: q35\nhostpci1: 01:00,pcie=1\nhostpci4: 02:00,pcie=1\nboot: order=hostpci1";
-    let spec = import_with(lines, json!({"devices": {"hostpci1": "gpu"}, "drop": ["hostpci4"]}))
-        .unwrap()
-        .plan
-        .spec;
+    let options = json!({"devices": {"hostpci1": "gpu"}, "drop": ["hostpci4"]});
+    let spec = import_with(lines, options).unwrap().plan.spec;
     assert_eq!(spec.devices[0].address, [2, 0, 0]);
     assert_eq!(spec.boot, ["device-gpu"]);
     assert!(spec.platform.settings.pci_controllers.to_string().ends_with("pcie-root-port=00:10.0"));
@@ -179,10 +177,8 @@ fn cloud_init_is_kept_only_if_the_network_stays_the_same() {
     for (lines, is_kept) in cases {
         let ImportPlan { plan, differences } = import(&format!("{drive}{lines}"));
         assert_eq!(plan.spec.cloud_init.is_some(), is_kept, "{lines}");
-        assert_eq!(
-            json!(plan.spec.cloud_init)["is_restored"] == true,
-            is_kept && !plan.spec.template
-        );
+        let is_restored = json!(plan.spec.cloud_init)["is_restored"] == true;
+        assert_eq!(is_restored, is_kept && !plan.spec.template);
         assert!(!json!(differences).to_string().contains("secret"));
     }
 }
@@ -222,7 +218,7 @@ fn memory_below_the_minimum_is_raised_with_consent() {
 #[test]
 fn machine_without_a_version_gets_the_newest_although_qemu_has_an_alias_of_that_name() {
     let mut host = TestHost::new();
-    host.0.machines.push("q35".to_owned());
+    host.capabilities.machines.push("q35".to_owned());
     let source = PveSource { config: "machine: q35".to_owned(), ..PveSource::default() };
     let vm = translate(&source, &[]).unwrap();
     let imported = plan_import(&host, &vm, &VmId::from_random(1), &options(json!({}))).unwrap();

@@ -5,13 +5,13 @@ use std::time::Duration;
 use peerage_guest::vm::VmId;
 use serde_json::json;
 
-use super::fixtures::{TestHost, assert_refused};
+use super::fixtures::{assert_refused, new_spec};
 use crate::Result;
 use crate::migration::{Convergence, ConvergenceError, Sample, downtime_ms, sanitize_cookie};
 
 fn sanitize(content: &str) -> Result<String> {
     let cookie = format!("<qemu-migration><name>other</name>{content}</qemu-migration>");
-    sanitize_cookie(&cookie, &TestHost::new().spec(json!({})), &VmId::from_random(9))
+    sanitize_cookie(&cookie, &new_spec(json!({})), &VmId::from_random(9))
 }
 
 #[test]

@@ -13,6 +13,7 @@ use super::{ContainerHost, ContainerSpec, Location, Plan, plan_create};
 use crate::host::capabilities::Limits;
 use crate::plan::Bridge;
 use crate::spec::StorageDir;
+use crate::tests::fixtures::assert_refused;
 use crate::{Result, fail};
 
 /// A host with the storages `local` and `tank`, the bridge `vmbr0`, and the directory /srv/media.
@@ -96,10 +97,4 @@ impl ContainerHost for TestHost {
     fn may_pass_directories(&self) -> bool {
         self.may_pass_directories
     }
-}
-
-#[track_caller]
-fn assert_refused<T: std::fmt::Debug>(result: Result<T>, text: &str) {
-    let message = result.unwrap_err().message;
-    assert!(message.contains(text), "{message}");
 }

@@ -118,11 +118,8 @@ fn random_file() -> impl Strategy<Value = (Style, String)> {
         proptest::collection::vec(lines, style.text.matches('@').count()).prop_map(move |places| {
             let mut text = style.text.to_owned();
             for lines in places {
-                text = text.replacen(
-                    '@',
-                    &lines.iter().map(|line| format!("{line}\n")).collect::<String>(),
-                    1,
-                );
+                let inserted: String = lines.iter().map(|line| format!("{line}\n")).collect();
+                text = text.replacen('@', &inserted, 1);
             }
             (style.clone(), text)
         })
@@ -196,10 +193,8 @@ fn list_of_dns_servers_loses_each_old_one() {
         "iface eth0 inet static\n\taddress 10.0.0.5/24\n\tdns-nameservers 9.9.9.9 10.0.0.53\n";
     let head = "search corp.example\n";
     let mut files = files_of(&STYLES[0], text);
-    files.0.extend(
-        [("/etc/dhcpcd.conf", ""), ("/etc/resolv.conf.head", head)]
-            .map(|(path, text)| (path.into(), text.into())),
-    );
+    files.0.insert("/etc/dhcpcd.conf".into(), String::new());
+    files.0.insert("/etc/resolv.conf.head".into(), head.into());
 
     let files = changed(&files, &json!({"clear_cloud_init": ["dns"]}));
     assert_eq!(files.text(STYLES[0].path), text.replace(" 10.0.0.53", ""));

@@ -11,9 +11,8 @@ use crate::container::tar::{
 };
 
 fn entry(kind: EntryKind) -> Entry {
-    let path = b"./a".to_vec();
     Entry {
-        path,
+        path: b"./a".to_vec(),
         kind,
         mode: 0o644,
         uid: 0,
