@@ -15,6 +15,13 @@ use crate::worker::Worker;
 pub(crate) type WriteBackup<'a> =
     Box<dyn FnOnce(&StorageThread, &Catalog) -> Result<BackupName> + 'a>;
 
+/// Where a restore reads its backup.
+pub(crate) enum BackupSource {
+    ThisNode,
+    /// Another node [sends](BackupContents::send) it. These are the frames that the agent relays.
+    OtherNode(Receiver<Vec<u8>>),
+}
+
 pub(crate) trait BackupContents {
     /// Checks that a backup could begin.
     fn check(&self, worker: &Worker, id: &VmId) -> Result<()>;
@@ -31,16 +38,9 @@ pub(crate) trait BackupContents {
         worker: &Worker,
         id: &BackupRef,
         options: &RestoreOptions,
+        source: BackupSource,
     ) -> Result<VmDetails>;
 
-    /// Restores a backup that another node [sends](Self::send).
-    fn restore_from_peer(
-        &self,
-        worker: &Worker,
-        id: &BackupRef,
-        options: &RestoreOptions,
-        frames: Receiver<Vec<u8>>,
-    ) -> Result<VmDetails>;
-
+    /// Sends a backup to the node that restores it.
     fn send(&self, worker: &Worker, id: &BackupRef, frames: &Receiver<Vec<u8>>) -> Result<()>;
 }

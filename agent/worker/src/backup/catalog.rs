@@ -6,6 +6,7 @@
 //! a manifest, which lists its files.
 
 use peerage_guest::vm::BackupName;
+use peerage_inventory::Kind;
 use peerage_vm::backup::{BackupFile, Catalog, CatalogEntry, Manifest, SavedGuest};
 use peerage_vm::format::NEWEST_FORMAT;
 use peerage_vm::{Result, fail};
@@ -74,11 +75,15 @@ impl Repository {
         }
     }
 
-    /// Returns whether a manifest is of this VM, lists only known files, and lists every disk.
+    /// Returns whether a manifest is of this guest, lists only known files, and lists every disk.
     fn is_valid(&self, manifest: &Manifest) -> bool {
         let Manifest { guest, files, .. } = manifest;
+        let saved_kind = match guest {
+            SavedGuest::Vm(_) => Kind::Vm,
+            SavedGuest::Container(_) => Kind::Container,
+        };
         *guest.id() == self.vm
-            && matches!(guest, SavedGuest::Container(_)) == self.vm.is_container()
+            && saved_kind == self.vm.kind()
             && files.keys().all(|file| data_files().any(|known| known == *file))
             && guest.required_files().iter().all(|file| files.contains_key(file))
     }

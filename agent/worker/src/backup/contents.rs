@@ -36,11 +36,7 @@ pub(super) fn verify_and_read_contents(
     name: &BackupName,
     mode: RunMode,
 ) -> Result<Contents> {
-    repository.lock_for_reading();
-    let mut catalog = repository.catalog()?;
-    if mode == RunMode::Real {
-        repository.verify_chain(&mut catalog, name)?;
-    }
+    let catalog = repository.lock_and_verify(name, mode)?;
     let manifest = catalog.check(name)?;
     let SavedGuest::Vm(spec) = &manifest.guest else { fail!(Failed, "{} is damaged", name) };
 

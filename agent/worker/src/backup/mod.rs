@@ -22,7 +22,7 @@
 //! 1. The repository's lock on the storage, shared, which keeps all nodes from deleting the VM's
 //!    backups. It comes first, so that a storage that already hangs does not get to lock the VM.
 //! 2. The VM's lock, exclusive. It is released before a job verifies and prunes.
-//! 3. The export's lock, while the disks are exported (see `backup_export`).
+//! 3. The export's lock, while the disks are exported (see `export`).
 //!
 //! A restore in place takes the VM's lock before the repository's. That cannot deadlock, because
 //! only a deletion locks the repository exclusively. A deletion holds no other lock, and gives up
@@ -52,9 +52,9 @@ mod container;
 mod contents;
 mod copy;
 mod create;
+mod draft;
 mod maintenance;
 mod nbd;
-mod origin;
 mod remote;
 pub(crate) mod repository;
 mod requests;

@@ -11,7 +11,7 @@ use peerage_vm::spec::FileRef;
 use peerage_vm::{Result, fail};
 use tracing::warn;
 
-use super::backend::BackupContents;
+use super::backend::{BackupContents, BackupSource};
 use super::create::create;
 use super::repository::{Repository, root_dir, unreadable_manifest};
 use super::storage_thread::StorageThread;
@@ -31,10 +31,12 @@ pub(crate) fn serve(
     let mode = worker.run_mode();
     let report = match request {
         BackupRequest::Restore(id, options) => {
-            return Ok(VmOutcome::Vm(contents.restore(worker, &id, &options)?.into()));
+            let details = contents.restore(worker, &id, &options, BackupSource::ThisNode)?;
+            return Ok(VmOutcome::Vm(details.into()));
         }
         BackupRequest::RestoreFrom(id, options, _) => {
-            let details = contents.restore_from_peer(worker, &id, &options, frames)?;
+            let details =
+                contents.restore(worker, &id, &options, BackupSource::OtherNode(frames))?;
             return Ok(VmOutcome::Vm(details.into()));
         }
         BackupRequest::Send(id) => {
@@ -129,11 +131,7 @@ fn newest_readable_manifest(repository: &Repository) -> Result<Option<Manifest>>
 
 /// Verifies a backup and its bases. Damage is a problem in the report, and not an error.
 fn verify(repository: &mut Repository, id: &BackupRef, mode: RunMode) -> Result<BackupReport> {
-    repository.lock_for_reading();
-    let mut catalog = repository.catalog()?;
-    if mode == RunMode::Real {
-        repository.verify_chain(&mut catalog, &id.backup)?;
-    }
+    let catalog = repository.lock_and_verify(&id.backup, mode)?;
     let problem = catalog.check(&id.backup).err().map(|error| error.message);
     Ok(BackupReport {
         backups: catalog.to_api(&id.storage, &id.uuid),

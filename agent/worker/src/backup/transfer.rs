@@ -1,6 +1,6 @@
 //! Copies a VM's disks and firmware files to a new backup, and commits or discards that backup.
 //!
-//! `create` calls this on the VM's node, under the VM's lock. The *export* is QEMU's NBD view of
+//! `vm` calls this on the VM's node, under the VM's lock. The *export* is QEMU's NBD view of
 //! the disks at one point in time. The closures for `storage` run on the storage thread.
 //!
 //! While the export lasts, QEMU saves the data that the guest overwrites in *scratch space*. The
@@ -9,53 +9,40 @@
 use std::collections::BTreeMap;
 use std::os::unix::net::UnixStream;
 
-use peerage_guest::vm::{BackupName, BackupOrder, Consistency, VmError};
+use peerage_guest::vm::{BackupName, Consistency};
 use peerage_vm::backup::{BackupFile, Manifest, disk_file};
 use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
-use tracing::{info, warn};
+use tracing::info;
 
 use super::copy::{copy_disk, read_error};
+use super::draft::Draft;
 use super::nbd::NbdClient;
 use super::repository::Repository;
-use super::storage_thread::StorageThread;
 use crate::export::{Export, ExportNames, Freeze};
 use crate::records::state_files::StateFiles;
 use crate::vm::Vm;
-use crate::worker::Worker;
 
-/// A backup that has a name, and is yet to be written.
-pub(super) struct NewBackup<'a> {
-    pub(super) worker: &'a Worker,
+/// The copy of a VM to a new backup.
+pub(super) struct Transfer<'a> {
+    pub(super) draft: &'a Draft<'a>,
     pub(super) vm: &'a Vm,
     /// The VM with only the disks that go into the backup.
     pub(super) spec: &'a VmSpec,
-    pub(super) order: &'a BackupOrder,
-    pub(super) storage: &'a StorageThread,
-    pub(super) name: &'a BackupName,
 }
 
-impl NewBackup<'_> {
+impl Transfer<'_> {
     /// Copies and commits the backup, or discards it if either step fails. If only the end of the
     /// export fails, the backup is still committed, and that error is returned.
-    pub(super) fn copy_and_commit(&self, export: Export<'_>, draft: Manifest) -> Result<()> {
+    pub(super) fn copy_and_commit(&self, export: Export<'_>, manifest: Manifest) -> Result<()> {
         // The export must be ended even if the copy fails, so errors are handled only afterwards.
-        let copied = self.begin_export_and_copy(&export, draft);
+        let copied = self.begin_export_and_copy(&export, manifest);
         let export_ended = export.end();
 
-        let committed = match copied {
-            Ok(manifest) => check_and_commit(self.storage, self.name.clone(), manifest),
-            Err(why) => Err(why),
-        };
-        if let Err(cause) = committed {
-            self.discard(&cause);
-            return Err(match export_ended {
-                Ok(()) => cause,
-                Err(why) => why.kind.error(format_args!("{cause}; {why}")),
-            });
+        match (self.draft.commit_or_discard(copied), export_ended) {
+            (Err(cause), Err(why)) => Err(why.kind.error(format_args!("{cause}; {why}"))),
+            (committed, export_ended) => committed.and(export_ended),
         }
-        info!(vm = %self.order.vm, backup = %self.name, "backup committed");
-        export_ended
     }
 
     /// Returns `manifest` with its consistency and its list of files filled in.
@@ -64,30 +51,27 @@ impl NewBackup<'_> {
         export: &Export<'_>,
         mut manifest: Manifest,
     ) -> Result<Manifest> {
+        let Draft { worker, order, name, .. } = self.draft;
         // Freezing the guest's file systems makes them consistent at the start of the export.
-        let freeze = if self.order.freezes { Freeze::IfPossible } else { Freeze::Never };
+        let freeze = if order.freezes { Freeze::IfPossible } else { Freeze::Never };
         let consistency = export.begin(manifest.bitmap.as_deref(), freeze)?;
         // A VM with a saved memory state has not flushed its caches.
         manifest.origin.consistency =
             if self.vm.is_saved { Consistency::Crash } else { consistency };
         // libvirt may restart during a long copy, so do not keep its connection open.
-        self.worker.hypervisor.disconnect();
+        worker.hypervisor.disconnect();
 
-        info!(vm = %self.order.vm, backup = %self.name, "copying the exported disks");
-        manifest.files = self.create_with_firmware(export, self.spec)?;
+        info!(vm = %order.vm, backup = %name, "copying the exported disks");
+        manifest.files = self.create_with_firmware(export)?;
 
         let disks = &self.spec.disks;
         let total_bytes: u64 = disks.iter().map(|disk| disk.chain.size.0).sum();
         let mut finished_bytes = 0;
         for disk in disks {
-            self.worker.channel.report(format_args!(
-                "backing up {} ({})",
-                disk.name(),
-                disk.chain.size
-            ));
+            worker.channel.report(format_args!("backing up {} ({})", disk.name(), disk.chain.size));
             let disk_copy = DiskCopy {
                 disk: disk.clone(),
-                backup: self.name.clone(),
+                backup: name.clone(),
                 base: manifest.origin.parent.clone(),
                 finished_bytes,
                 total_bytes,
@@ -101,14 +85,10 @@ impl NewBackup<'_> {
 
     /// Creates the backup's directory, marked as incomplete, and writes the firmware files to it.
     /// Returns their lengths and checksums, by file name.
-    fn create_with_firmware(
-        &self,
-        export: &Export<'_>,
-        spec: &VmSpec,
-    ) -> Result<BTreeMap<String, BackupFile>> {
-        let firmware = StateFiles::read_firmware(self.worker, spec)?.into_named();
-        let backup = self.name.clone();
-        self.storage.run_while(
+    fn create_with_firmware(&self, export: &Export<'_>) -> Result<BTreeMap<String, BackupFile>> {
+        let firmware = StateFiles::read_firmware(self.draft.worker, self.spec)?.into_named();
+        let backup = self.draft.name.clone();
+        self.draft.storage.run_while(
             || export.check_scratch_space(),
             move |repository| {
                 repository.begin(&backup)?;
@@ -129,29 +109,12 @@ impl NewBackup<'_> {
     ) -> Result<BackupFile> {
         let disk = disk_copy.disk.clone();
         export.read_disk(&disk, |stream, names| {
-            self.storage.run_while(
+            self.draft.storage.run_while(
                 || export.check_scratch_space(),
                 move |repository| disk_copy.run(repository, stream, &names),
             )
         })
     }
-
-    /// Logs why the backup has failed, and deletes its files.
-    fn discard(&self, cause: &VmError) {
-        warn!(vm = %self.order.vm, backup = %self.name, error = %cause, "backup failed");
-        let name = self.name.clone();
-        // The next backup repeats a failed cleanup.
-        if let Err(error) = self.storage.clean_up(move |repository| repository.discard(&name)) {
-            warn!(vm = %self.order.vm, %error, "cannot discard the failed backup");
-        }
-    }
-}
-
-fn check_and_commit(storage: &StorageThread, name: BackupName, manifest: Manifest) -> Result<()> {
-    storage.run(move |repository| {
-        repository.check_images(&name, &manifest)?;
-        repository.commit(&name, &manifest)
-    })
 }
 
 /// What the storage thread needs to copy one disk.

@@ -19,15 +19,21 @@ use crate::error::AtPath as _;
 use crate::image_tool::Layer;
 use crate::storage::chain::read_header;
 use crate::storage::files;
-use crate::worker::now_ms;
+use crate::worker::{RunMode, now_ms};
 
 const BUFFER_BYTES: usize = 1 << 20;
 
 impl Repository {
-    /// Verifies a backup and those that it is based on.
-    pub(super) fn verify_chain(&self, catalog: &mut Catalog, name: &BackupName) -> Result<()> {
-        let names: Vec<BackupName> = catalog.lineage(name).cloned().collect();
-        self.verify(catalog, &names)
+    /// Keeps a backup and its bases from being deleted, and returns the catalog. Except in a dry
+    /// run, first verifies them.
+    pub(super) fn lock_and_verify(&mut self, name: &BackupName, mode: RunMode) -> Result<Catalog> {
+        self.lock_for_reading();
+        let mut catalog = self.catalog()?;
+        if mode == RunMode::Real {
+            let lineage: Vec<BackupName> = catalog.lineage(name).cloned().collect();
+            self.verify(&mut catalog, &lineage)?;
+        }
+        Ok(catalog)
     }
 
     /// Verifies the files of these backups, but not those of their bases. Damage is not an error:

@@ -5,22 +5,19 @@
 //! that bitmap, the backup can be the *base* of an incremental backup. No other state on the host
 //! has to agree with the storage.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::sync::mpsc::Receiver;
 
 use peerage_guest::vm::{BackupName, BackupOrder, BackupRef, RestoreOptions, VmDetails, VmId};
-use peerage_vm::backup::{Catalog, Manifest, SavedGuest, backup_name};
-use peerage_vm::format::FIRST_FORMAT;
+use peerage_vm::backup::{Catalog, SavedGuest};
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
-use tracing::info;
 
-use super::backend::{BackupContents, WriteBackup};
+use super::backend::{BackupContents, BackupSource, WriteBackup};
 use super::bitmaps::{BaseBackup, DiskBitmaps};
-use super::origin::{describe_origin, wait_for_unused_time};
+use super::draft::Draft;
 use super::storage_thread::StorageThread;
-use super::transfer::NewBackup;
+use super::transfer::Transfer;
 use super::{remote, restore};
 use crate::export::{Export, check_io_threads};
 use crate::state::LockMode;
@@ -51,18 +48,9 @@ impl BackupContents for VmBackups {
         worker: &Worker,
         id: &BackupRef,
         options: &RestoreOptions,
+        source: BackupSource,
     ) -> Result<VmDetails> {
-        restore::restore(worker, id, options)
-    }
-
-    fn restore_from_peer(
-        &self,
-        worker: &Worker,
-        id: &BackupRef,
-        options: &RestoreOptions,
-        frames: Receiver<Vec<u8>>,
-    ) -> Result<VmDetails> {
-        restore::restore_from_peer(worker, id, options, frames)
+        restore::restore(worker, id, options, source)
     }
 
     fn send(&self, worker: &Worker, id: &BackupRef, frames: &Receiver<Vec<u8>>) -> Result<()> {
@@ -81,14 +69,12 @@ fn back_up(
     check_io_threads(worker, vm)?;
     let spec = spec_to_back_up(worker, vm)?;
     warn_of_omissions(worker, vm, &spec)?;
-    let time_ms = wait_for_unused_time(worker, storage)?;
-    let name = backup_name(&worker.context.cluster, time_ms)?;
-    info!(vm = %order.vm, backup = %name, "backup begun");
+    let draft = Draft::begin(worker, order, storage)?;
 
     let editor = DiskEditor::new(worker, &order.vm)?;
     let bitmaps = DiskBitmaps::inspect(&editor, &spec, &order.storage)?;
 
-    let possible_base = bitmaps.find_base(catalog, &worker.context.cluster, &name);
+    let possible_base = bitmaps.find_base(catalog, &worker.context.cluster, &draft.name);
     // Even a full backup keeps this bitmap until the commit, so that a failure does not prevent
     // the next backup from being incremental.
     let old_bitmap = possible_base.as_ref().ok().map(|base| base.bitmap);
@@ -97,28 +83,20 @@ fn back_up(
 
     let new_bitmap = bitmaps.generate_name();
     let excluded = vm.used_disks().filter(|disk| !disk.settings.backup);
-    let manifest = Manifest {
-        // The format and the files are filled in once the contents are known.
-        format: FIRST_FORMAT,
-        files: BTreeMap::new(),
-        origin: describe_origin(worker, order, time_ms, base.as_ref()),
-        run_ms: order.job.as_ref().map(|job| job.run_ms),
-        sequence: Some(catalog.next_sequence()),
-        bitmap: new_bitmap.clone(),
-        guest: SavedGuest::Vm(spec.clone().into()),
-        excluded_disks: excluded.map(|disk| disk.index).collect(),
-    };
+    let mut manifest = draft.manifest(catalog, SavedGuest::Vm(spec.clone().into()));
+    manifest.origin.parent = base.as_ref().map(|base| base.name.clone());
+    manifest.bitmap = new_bitmap.clone();
+    manifest.excluded_disks = excluded.map(|disk| disk.index).collect();
 
     // The export is QEMU's view of the disks at one point in time.
     let export = Export::new(worker, &editor, &spec, base.map(|base| base.bitmap))?;
-    let backup = NewBackup { worker, vm, spec: &spec, order, storage, name: &name };
-    backup.copy_and_commit(export, manifest)?;
+    Transfer { draft: &draft, vm, spec: &spec }.copy_and_commit(export, manifest)?;
 
     // A failure here is only a warning, because the next backup also removes the old bitmap.
     if let Err(why) = bitmaps.remove_all_except(new_bitmap.as_deref()) {
         worker.channel.warn_of_error(&order.vm, &why);
     }
-    Ok(name)
+    Ok(draft.name)
 }
 
 /// Returns the VM's spec with only the disks that go into a backup.

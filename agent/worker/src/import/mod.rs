@@ -61,19 +61,23 @@ fn create(worker: &Worker, order: &ImportOrder, frames: Receiver<Vec<u8>>) -> Re
         worker.state.remove_file(permit, IMPORT_PERMIT_EXTENSION)?;
     }
     let guest = source?;
-    let summary = guest.summary();
-    if summary.digest != order.digest || summary.container != order.id.is_container() {
+    if guest.summary().digest != order.digest || guest.kind() != order.id.kind() {
         fail!(Refused, "the source has changed since it was checked: import it again");
     }
-    let Source { vm, mut data } = match guest {
-        Guest::Vm(source) => *source,
-        Guest::Container(source) => return source.import(worker, order),
-    };
+    match guest {
+        Guest::Vm(source) => import_vm(worker, order, *source),
+        Guest::Container(source) => source.import(worker, order),
+    }
+}
+
+fn import_vm(worker: &Worker, order: &ImportOrder, source: Source) -> Result<VmDetails> {
+    let Source { vm, mut data } = source;
     let inherited = identity::check_unused(worker, order)?;
     let host = Host::new(worker)?;
     let ImportPlan { plan, differences } = plan_import(&host, &vm, &order.id, &order.options)?;
     identity::check_no_firmware_state(worker, &plan.spec)?;
 
+    // The firmware state arrives with the disks, and is written in the transaction's last step.
     let firmware = RefCell::new(StateFiles::default());
     let fill = |spec: &mut VmSpec| {
         let volumes = data.copy(worker, &vm, spec)?;

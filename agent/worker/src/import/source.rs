@@ -8,6 +8,7 @@ use data_encoding::HEXLOWER;
 use peerage_guest::vm::import::{HEAD_BYTES, ImportOptions, ImportSource, LocalVm, SourceVm};
 use peerage_guest::vm::{VmId, printable};
 use peerage_helper::vms::IMPORT_PERMIT_EXTENSION;
+use peerage_inventory::Kind;
 use peerage_vm::archive::ova::{Ova, seek_descriptor};
 use peerage_vm::archive::vma::VmaHeader;
 use peerage_vm::import::ForeignVm;
@@ -35,6 +36,13 @@ pub(super) enum Guest {
 }
 
 impl Guest {
+    pub(super) fn kind(&self) -> Kind {
+        match self {
+            Self::Vm(_) => Kind::Vm,
+            Self::Container(_) => Kind::Container,
+        }
+    }
+
     pub(super) fn summary(&self) -> &SourceVm {
         match self {
             Self::Vm(source) => &source.vm.summary,

@@ -8,8 +8,7 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use peerage_guest::vm::{
-    CheckKind, CheckResult, Departure, MigrationCheck, MigrationChecks, MigrationPhase,
-    MigrationState, VmId,
+    CheckKind, Departure, MigrationCheck, MigrationChecks, MigrationPhase, VmId,
 };
 use peerage_vm::Result;
 use peerage_vm::format::Stored as _;
@@ -18,12 +17,12 @@ use super::container::{ContainerHandover, stop_and_lock};
 use super::container_offer::ContainerOffer;
 use super::link::{Link, Message};
 use super::source::transfer::expect_report;
-use super::source::{abort, commit_and_report_downtime, store_journal};
+use super::source::{abort, accept_or_decline, commit_and_report_downtime, store_journal};
 use crate::container::record::Record;
 use crate::container::{Containers, Root};
 use crate::error::AtPath as _;
 use crate::records::state_files::StateFiles;
-use crate::state::migration_journal::{Journal, boot_id};
+use crate::state::migration_journal::Journal;
 use crate::state::{LockMode, migration_journal as journal};
 use crate::worker::Worker;
 
@@ -60,12 +59,8 @@ pub(crate) fn send(
         message => return Err(message.into_error()),
     };
     checks.checks.splice(0..0, own_checks);
-    if worker.context.is_dry_run || checks.failure().is_some() {
-        link.send(&Message::Decline);
+    if !accept_or_decline(worker, &link, &checks) {
         return Ok(checks);
-    }
-    for check in checks.checks.iter().filter(|check| check.result == CheckResult::Warning) {
-        worker.channel.warn(&check.message);
     }
 
     let _migration_lock = journal::lock(&worker.state, &offer.id, Duration::ZERO)?;
@@ -81,22 +76,11 @@ pub(crate) fn send(
 
 /// Returns the first journal of either side.
 pub(super) fn first_journal(offer: &ContainerOffer, peer: &str, phase: MigrationPhase) -> Journal {
-    let state = MigrationState {
-        id: offer.id.clone(),
-        vm: offer.spec.id.clone(),
-        name: offer.spec.name.clone(),
-        peer: peer.to_owned(),
-        phase,
-        is_active: false,
-        problem: None,
-    };
     Journal {
-        state,
         // The index of the container's only disk.
         copied: BTreeSet::from([0]),
-        shared: BTreeSet::new(),
         was_running: offer.is_running,
-        boot: boot_id(),
+        ..Journal::new(&offer.id, &offer.spec.id, &offer.spec.name, peer, phase)
     }
 }
 

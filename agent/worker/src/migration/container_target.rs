@@ -7,10 +7,9 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use peerage_guest::vm::snapshot::SNAPSHOTS_MAX;
-use peerage_guest::vm::{CheckKind, HandoverInput, MigrationChecks, MigrationPhase, printable};
+use peerage_guest::vm::{CheckKind, MigrationChecks, MigrationPhase, printable};
 use peerage_vm::container::{ContainerHost as _, Plan, plan_arrival};
 use peerage_vm::format::NEWEST_FORMAT;
-use peerage_vm::migration::advance;
 use peerage_vm::{Result, fail};
 
 use super::container::ContainerHandover;
@@ -18,15 +17,12 @@ use super::container_offer::ContainerOffer;
 use super::container_source::first_journal;
 use super::link::{Link, Message};
 use super::side::Side;
-use super::target_transfer::{abort, unexpected_message_error};
-use crate::channel::Channel;
-use crate::channel::cancelled;
-use crate::container::Containers;
-use crate::container::Root;
+use super::target_transfer::{unexpected_message_error, vote_or_abort};
+use crate::channel::{Channel, cancelled};
 use crate::container::record::{Record, staging_name};
 use crate::container::tree::Layout;
-use crate::state::migration_journal as journal;
-use crate::state::migration_journal::Journal;
+use crate::container::{Containers, Root};
+use crate::state::migration_journal::{self as journal, Journal};
 use crate::system::memory::free_memory;
 use crate::worker::Worker;
 
@@ -59,9 +55,7 @@ pub(super) fn receive(
     // The record comes first, so that an abort never deletes a container that was here before. A
     // recovery undoes a record that has no journal.
     let _migration_lock = journal::lock(&worker.state, &offer.id, Duration::ZERO)?;
-    if Journal::read(&worker.state, &offer.id)?.is_some() {
-        fail!(Refused, "the other node has reused the ID of a migration");
-    }
+    Journal::check_id_is_unused(&worker.state, &offer.id)?;
     let mut record = Record {
         snapshots: offer.snapshots.clone(),
         current_snapshot: offer.current_snapshot.clone(),
@@ -69,20 +63,12 @@ pub(super) fn receive(
     };
     let lock = containers.lock_new(&record.spec.id)?;
     containers.reserve(&mut record)?;
-    let mut side = Side::begin(
-        worker,
-        &ContainerHandover,
-        link,
-        first_journal(offer, peer, MigrationPhase::Receiving),
-    )?;
+    let journal = first_journal(offer, peer, MigrationPhase::Receiving);
+    let mut side = Side::begin(worker, &ContainerHandover, link, journal)?;
     drop(lock);
 
-    if let Err(cause) = transfer(&containers, link, &record, streams) {
-        abort(link, &mut side, &cause)?;
-        return Err(cause);
-    }
-    advance(&mut side, HandoverInput::Transferred)?;
-    side.finish_handover(link, |_other_message| {})?;
+    let transferred = transfer(&containers, link, &record, streams);
+    vote_or_abort(link, &mut side, transferred)?;
     Ok(checks)
 }
 

@@ -11,13 +11,12 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use peerage_guest::vm::{
-    CheckKind, HandoverInput, MigrationChecks, MigrationPhase, MigrationState, VmEvent,
-};
+use peerage_guest::vm::{CheckKind, MigrationChecks, MigrationPhase, VmEvent};
+use peerage_inventory::Kind;
 use peerage_vm::failover::LeaseOwner;
 use peerage_vm::format::NEWEST_FORMAT;
 use peerage_vm::host::capabilities::QemuUser;
-use peerage_vm::migration::{Arrival, ArrivalHost as _, Offer, advance, plan_arrival};
+use peerage_vm::migration::{Arrival, ArrivalHost as _, Offer, plan_arrival};
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 
@@ -26,14 +25,14 @@ use super::lease::{check_arrival, join_for_arrival};
 use super::link::{Link, Message};
 use super::side::Side;
 use super::target_host::TargetHost;
-use super::target_transfer::{Transfer, abort, write_record};
+use super::target_transfer::{Transfer, abort, vote_or_abort, write_record};
 use super::vm::VmHandover;
 use crate::export::sockets::Sockets;
 use crate::new_guest::lock_names;
 use crate::operations::create::check_room;
 use crate::ownership::local::LocalOwnership;
 use crate::records::state_files;
-use crate::state::migration_journal::{Journal, boot_id};
+use crate::state::migration_journal::Journal;
 use crate::state::{LOCK_TIMEOUT, LockMode, migration_journal as journal};
 use crate::worker::Worker;
 
@@ -50,20 +49,32 @@ pub(crate) fn receive(
     let streams_cell = Arc::new(OnceLock::new());
     let link = start_link(worker, frames, sockets_cell.clone(), streams_cell.clone());
 
-    // Check the offer, and wait for the source to start or to decline.
-    let offer = match link.receive()? {
-        Message::Offer(offer) if !offer.spec.id.is_container() => *offer,
+    match link.receive()? {
+        // The UUID chooses the back end of all later requests, so it must be of the offered kind.
+        Message::Offer(offer) if offer.spec.id.kind() == Kind::Vm => {
+            receive_vm(worker, &link, peer, &offer, &sockets_cell)
+        }
         Message::ContainerOffer(offer) => {
             let (sender, streams) = sync_channel(1);
             streams_cell.get_or_init(|| sender);
-            return container_target::receive(worker, &link, peer, &offer, &streams);
+            container_target::receive(worker, &link, peer, &offer, &streams)
         }
-        message => return Err(message.into_error()),
-    };
+        message => Err(message.into_error()),
+    }
+}
+
+fn receive_vm(
+    worker: &Worker,
+    link: &Link,
+    peer: &str,
+    offer: &Offer,
+    sockets_cell: &OnceLock<Sockets>,
+) -> Result<MigrationChecks> {
+    // Check the offer, and wait for the source to start or to decline.
     worker.policy.check_vms_allowed()?;
-    let host = TargetHost::new(worker, &offer)?;
-    let mut arrival = plan_and_check(worker, &host, &offer);
-    let lease_owner = check_failover(worker, &offer, &mut arrival);
+    let host = TargetHost::new(worker, offer)?;
+    let mut arrival = plan_and_check(worker, &host, offer);
+    let lease_owner = check_failover(worker, offer, &mut arrival);
     let shared = shared_storages(&host, &offer.spec);
     let checks = arrival.checks.clone();
     link.send(&Message::Answer {
@@ -88,27 +99,31 @@ pub(crate) fn receive(
     // journal. Until the transfer is complete, a failure goes through `abort`, which removes it.
     worker.system.install_hook(&worker.state)?;
     let _migration_lock = journal::lock(&worker.state, &offer.id, Duration::ZERO)?;
-    let reservation = Reservation::take(worker, &offer, &arrival.spec)?;
-    let journal = first_journal(peer, &offer, &arrival, shared);
-    let mut side = Side::begin(worker, &VmHandover, &link, journal)?;
+    let reservation = Reservation::take(worker, offer, &arrival.spec)?;
+    let journal = Journal {
+        copied: arrival.copied.clone(),
+        shared,
+        was_running: offer.running.is_some() && !offer.is_paused,
+        ..Journal::new(
+            &offer.id,
+            &arrival.spec.id,
+            &arrival.spec.name,
+            peer,
+            MigrationPhase::Receiving,
+        )
+    };
+    let mut side = Side::begin(worker, &VmHandover, link, journal)?;
     let qemu_user = host.qemu_user();
-    if let Err(cause) = reservation.store_spec_and_unlock(worker, &offer, &arrival.spec, qemu_user)
-    {
-        abort(&link, &mut side, &cause)?;
+    if let Err(cause) = reservation.store_spec_and_unlock(worker, offer, &arrival.spec, qemu_user) {
+        abort(link, &mut side, &cause)?;
         return Err(cause);
     }
 
     // Receive the disks and the memory.
     let sockets = sockets_cell.get_or_init(|| Sockets::new(worker, &offer.id, &arrival.spec.name));
-    let transfer = Transfer::new(worker, &link, &offer, arrival, sockets, qemu_user);
-    if let Err(cause) = transfer.run(&side, &initial_files) {
-        abort(&link, &mut side, &cause)?;
-        return Err(cause);
-    }
-
-    // Notify the source that the VM is complete, and carry out its decision to commit or to abort.
-    advance(&mut side, HandoverInput::Transferred)?;
-    side.finish_handover(&link, |_other_message| {})?;
+    let transfer = Transfer::new(worker, link, offer, arrival, sockets, qemu_user);
+    let transferred = transfer.run(&side, &initial_files);
+    vote_or_abort(link, &mut side, transferred)?;
     Ok(checks)
 }
 
@@ -150,9 +165,7 @@ impl Reservation {
         let names_lock = lock_names(worker)?;
         let vm_lock = worker.state.lock(&spec.id, LockMode::Exclusive, LOCK_TIMEOUT)?;
         check_no_conflict(worker, offer, spec)?;
-        if Journal::read(&worker.state, &offer.id)?.is_some() {
-            fail!(Refused, "the other node has reused the ID of a migration");
-        }
+        Journal::check_id_is_unused(&worker.state, &offer.id)?;
         Ok(Self { _names_lock: names_lock, _vm_lock: vm_lock })
     }
 
@@ -171,26 +184,6 @@ impl Reservation {
         let local = LocalOwnership { generation, stores_secrets: offer.stores_secrets };
         local.write(&worker.state, &spec.id)
     }
-}
-
-fn first_journal(
-    peer: &str,
-    offer: &Offer,
-    arrival: &Arrival,
-    shared: BTreeSet<String>,
-) -> Journal {
-    let state = MigrationState {
-        id: offer.id.clone(),
-        vm: arrival.spec.id.clone(),
-        name: arrival.spec.name.clone(),
-        peer: peer.to_owned(),
-        phase: MigrationPhase::Receiving,
-        is_active: false,
-        problem: None,
-    };
-    let is_live = offer.running.is_some();
-    let was_running = is_live && !offer.is_paused;
-    Journal { state, copied: arrival.copied.clone(), shared, was_running, boot: boot_id() }
 }
 
 /// Starts the link, which carries the messages to and from the source.

@@ -247,6 +247,17 @@ pub(super) fn write_record(worker: &Worker, spec: &VmSpec, qemu_user: QemuUser) 
     worker.state.write(&spec.id, &record)
 }
 
+/// Ends the target's part. After a complete transfer, notifies the source, and carries out its
+/// decision to commit or to abort.
+pub(super) fn vote_or_abort(link: &Link, side: &mut Side<'_>, transfer: Result<()>) -> Result<()> {
+    if let Err(cause) = transfer {
+        abort(link, side, &cause)?;
+        return Err(cause);
+    }
+    advance(side, HandoverInput::Transferred)?;
+    side.finish_handover(link, |_other_message| {})
+}
+
 /// Discards the partial copy. First sends `cause` to the source, unless it is a cancellation.
 pub(super) fn abort(link: &Link, side: &mut Side<'_>, cause: &VmError) -> Result<()> {
     warn!(vm = %side.vm(), error = %cause, "transfer failed");

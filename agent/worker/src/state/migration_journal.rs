@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use peerage_guest::vm::{MigrationId, MigrationPhase, MigrationState, VmId};
 use peerage_helper::vms::MIGRATION_EXTENSION;
-use peerage_vm::Result;
 use peerage_vm::format::{FIRST_FORMAT, Stored};
+use peerage_vm::{Result, fail};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{AtPath as _, optional};
@@ -42,6 +42,34 @@ impl Stored for Journal {
 }
 
 impl Journal {
+    /// Returns the first journal of a side, for a stopped guest of which no disk is copied.
+    pub(crate) fn new(
+        id: &MigrationId,
+        vm: &VmId,
+        name: &str,
+        peer: &str,
+        phase: MigrationPhase,
+    ) -> Self {
+        let state = MigrationState {
+            id: id.clone(),
+            vm: vm.clone(),
+            name: name.to_owned(),
+            peer: peer.to_owned(),
+            phase,
+            is_active: false,
+            problem: None,
+        };
+        Self { state, copied: [].into(), shared: [].into(), was_running: false, boot: boot_id() }
+    }
+
+    /// Fails if this host already has the journal of a migration that another node offers.
+    pub(crate) fn check_id_is_unused(state_dir: &StateDir, id: &MigrationId) -> Result<()> {
+        if Self::read(state_dir, id)?.is_some() {
+            fail!(Refused, "the other node has reused the ID of a migration");
+        }
+        Ok(())
+    }
+
     pub(crate) fn read(state_dir: &StateDir, id: &MigrationId) -> Result<Option<Self>> {
         state_dir.read_json(id, MIGRATION_EXTENSION)
     }

@@ -8,15 +8,11 @@ use std::sync::mpsc::Receiver;
 
 use peerage_guest::vm::{BackupName, BackupOrder, BackupRef, RestoreOptions, VmDetails, VmId};
 use peerage_vm::Result;
-use peerage_vm::backup::{
-    BackupFile, Catalog, Manifest, ROOTFS_FILE, SavedContainer, SavedGuest, backup_name,
-};
-use peerage_vm::format::Stored as _;
+use peerage_vm::backup::{BackupFile, Catalog, ROOTFS_FILE, SavedContainer, SavedGuest};
 use rustix::fs::OFlags;
-use tracing::{info, warn};
 
-use super::backend::{BackupContents, WriteBackup};
-use super::origin::{describe_origin, wait_for_unused_time};
+use super::backend::{BackupContents, BackupSource, WriteBackup};
+use super::draft::Draft;
 use super::repository::Repository;
 use super::storage_thread::StorageThread;
 use crate::container::record::{Record, Work};
@@ -44,10 +40,9 @@ impl BackupContents for ContainerBackups {
     ) -> Result<(WriteBackup<'a>, File)> {
         let containers = Containers::new(worker)?;
         let (record, lock) = containers.lock(&order.vm, LockMode::Exclusive)?;
-        Ok((
-            Box::new(move |storage, catalog| back_up(&containers, record, order, storage, catalog)),
-            lock,
-        ))
+        let write: WriteBackup<'a> =
+            Box::new(move |storage, catalog| back_up(&containers, record, order, storage, catalog));
+        Ok((write, lock))
     }
 
     fn restore(
@@ -55,18 +50,9 @@ impl BackupContents for ContainerBackups {
         worker: &Worker,
         id: &BackupRef,
         options: &RestoreOptions,
+        source: BackupSource,
     ) -> Result<VmDetails> {
-        restore::restore(worker, id, options)
-    }
-
-    fn restore_from_peer(
-        &self,
-        worker: &Worker,
-        id: &BackupRef,
-        options: &RestoreOptions,
-        frames: Receiver<Vec<u8>>,
-    ) -> Result<VmDetails> {
-        restore::restore_from_peer(worker, id, options, frames)
+        restore::restore(worker, id, options, source)
     }
 
     fn send(&self, worker: &Worker, id: &BackupRef, frames: &Receiver<Vec<u8>>) -> Result<()> {
@@ -91,43 +77,27 @@ fn back_up(
         ));
     }
     let used_bytes = containers.used_bytes(&spec)?;
-    let time_ms = wait_for_unused_time(worker, storage)?;
-    let name = backup_name(&worker.context.cluster, time_ms)?;
-    info!(container = %order.vm, backup = %name, "backup begun");
+    let is_consistent = order.freezes || spec.root.location.is_copy_on_write();
+    let draft = Draft::begin(worker, order, storage)?;
+    let guest = SavedGuest::Container(SavedContainer { spec, used_bytes }.into());
+    let mut manifest = draft.manifest(catalog, guest);
 
-    let mut origin = describe_origin(worker, order, time_ms, None);
+    // The end of the transaction thaws the container, or deletes its temporary copy.
     let written = containers.transact(&mut record, Work::prepare(), |record| {
-        let root;
-        (root, origin.consistency) = if order.freezes || spec.root.location.is_copy_on_write() {
+        let (root, consistency) = if is_consistent {
             containers.open_consistent(record, used_bytes)?
         } else {
             containers.open_unpaused(record)?
         };
-        let name = name.clone();
-        storage.run(move |repository| write_rootfs(repository, &name, &root, used_bytes))
+        let name = draft.name.clone();
+        let file =
+            storage.run(move |repository| write_rootfs(repository, &name, &root, used_bytes))?;
+        manifest.origin.consistency = consistency;
+        manifest.files.insert(ROOTFS_FILE.to_owned(), file);
+        Ok(manifest)
     });
-
-    let committed = written.and_then(|file| {
-        let manifest = Manifest {
-            format: spec.lowest_format(),
-            origin,
-            run_ms: order.job.as_ref().map(|job| job.run_ms),
-            sequence: Some(catalog.next_sequence()),
-            bitmap: None,
-            guest: SavedGuest::Container(SavedContainer { spec, used_bytes }.into()),
-            excluded_disks: Default::default(),
-            files: [(ROOTFS_FILE.to_owned(), file)].into(),
-        };
-        let name = name.clone();
-        storage.run(move |repository| repository.commit(&name, &manifest))
-    });
-    if committed.is_err() {
-        let name = name.clone();
-        if let Err(error) = storage.clean_up(move |repository| repository.discard(&name)) {
-            warn!(container = %order.vm, %error, "the next backup discards this incomplete one");
-        }
-    }
-    committed.map(|()| name)
+    draft.commit_or_discard(written)?;
+    Ok(draft.name)
 }
 
 fn write_rootfs(
@@ -159,7 +129,7 @@ fn write_rootfs(
 /// Writes to the backup's file, and computes its checksum.
 struct Output<'o> {
     repository: &'o Repository,
-    file: &'o std::fs::File,
+    file: &'o File,
     hasher: blake3::Hasher,
 }
 

@@ -16,6 +16,7 @@ use peerage_vm::container::{ContainerSpec, Startability, plan_restore, setup};
 use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;
 
+use crate::backup::backend::BackupSource;
 use crate::backup::remote::{read_input, receive_offer_text, unexpected_offer};
 use crate::backup::storage_thread::StorageThread;
 use crate::channel::ProgressReader;
@@ -29,49 +30,23 @@ use crate::storage::decoders::decompress;
 use crate::storage::files;
 use crate::worker::{RunMode, Worker};
 
-/// Where the compressed root file system is.
-enum Data {
-    /// The thread holds the lock that keeps the backup from being deleted.
-    File {
-        file: File,
-        _storage: StorageThread,
-    },
-    OtherNode,
-}
-
-pub(super) fn restore(
-    worker: &Worker,
-    id: &BackupRef,
-    options: &RestoreOptions,
-) -> Result<VmDetails> {
-    restore_with(worker, id, options, || verify_and_open(worker, id))
-}
-
-pub(super) fn restore_from_peer(
-    worker: &Worker,
-    id: &BackupRef,
-    options: &RestoreOptions,
-    frames: Receiver<Vec<u8>>,
-) -> Result<VmDetails> {
-    restore_with(worker, id, options, || {
-        match serde_json::from_str::<SavedContainer>(&receive_offer_text(worker, frames)?) {
-            Ok(saved) if saved.spec.id == id.uuid => Ok((saved, Data::OtherNode)),
-            _ => Err(unexpected_offer()),
-        }
-    })
+/// A verified backup on a storage of this node.
+struct StoredBackup {
+    /// The compressed root file system.
+    file: File,
+    /// It holds the lock that keeps the backup from being deleted.
+    _storage: StorageThread,
 }
 
 /// Offers a backup, and sends its file.
 pub(super) fn send(worker: &Worker, id: &BackupRef, frames: &Receiver<Vec<u8>>) -> Result<()> {
-    let (saved, mut data) = verify_and_open(worker, id)?;
+    let (saved, mut backup) = verify_and_open(worker, id)?;
     worker.channel.send(&VmEvent::Peer(serde_json::to_string(&saved).at(id)?));
     // This goes on after the file, because the end of this worker would cancel the receiver.
     while let Some(MigrationInput::Connect(DataChannel::Copy)) = read_input(frames) {
-        if let Data::File { file, .. } = &mut data
-            && worker.run_mode() == RunMode::Real
-        {
+        if worker.run_mode() == RunMode::Real {
             let mut stream = worker.channel.open_stream()?;
-            io::copy(file, &mut stream).at(id)?;
+            io::copy(&mut backup.file, &mut stream).at(id)?;
             stream.shutdown(Shutdown::Write).at(id)?;
             io::copy(&mut stream, &mut io::sink()).at(id)?;
         }
@@ -79,39 +54,52 @@ pub(super) fn send(worker: &Worker, id: &BackupRef, frames: &Receiver<Vec<u8>>) 
     Ok(())
 }
 
-fn verify_and_open(worker: &Worker, id: &BackupRef) -> Result<(SavedContainer, Data)> {
+fn verify_and_open(worker: &Worker, id: &BackupRef) -> Result<(SavedContainer, StoredBackup)> {
     let storage = StorageThread::start(worker, &id.storage, &id.uuid)?;
     let name = id.backup.clone();
     let mode = worker.run_mode();
     let (saved, file) = storage.run(move |repository| {
-        repository.lock_for_reading();
-        let mut catalog = repository.catalog()?;
-        if mode == RunMode::Real {
-            repository.verify_chain(&mut catalog, &name)?;
-        }
+        let catalog = repository.lock_and_verify(&name, mode)?;
         let SavedGuest::Container(saved) = catalog.check(&name)?.guest.clone() else {
             fail!(Failed, "{} is damaged", name);
         };
         Ok((*saved, files::open(&repository.file(&name, ROOTFS_FILE), OFlags::RDONLY)?))
     })?;
-    Ok((saved, Data::File { file, _storage: storage }))
+    Ok((saved, StoredBackup { file, _storage: storage }))
 }
 
-fn restore_with(
+/// Returns the container of a backup, and its file if that is on this node.
+fn read_backup(
+    worker: &Worker,
+    id: &BackupRef,
+    source: BackupSource,
+) -> Result<(SavedContainer, Option<StoredBackup>)> {
+    let BackupSource::OtherNode(frames) = source else {
+        let (saved, backup) = verify_and_open(worker, id)?;
+        return Ok((saved, Some(backup)));
+    };
+    match serde_json::from_str::<SavedContainer>(&receive_offer_text(worker, frames)?) {
+        Ok(saved) if saved.spec.id == id.uuid => Ok((saved, None)),
+        _ => Err(unexpected_offer()),
+    }
+}
+
+/// Restores a backup as a new container, or in place. Starts the container if the options say so.
+pub(super) fn restore(
     worker: &Worker,
     id: &BackupRef,
     options: &RestoreOptions,
-    read_backup: impl FnOnce() -> Result<(SavedContainer, Data)>,
+    source: BackupSource,
 ) -> Result<VmDetails> {
     let containers = Containers::new(worker)?;
     let original = if options.in_place { Some(lock_original(&containers, id)?) } else { None };
-    let (saved, data) = read_backup()?;
+    let (saved, stored) = read_backup(worker, id, source)?;
     let current = original.as_ref().map(|(record, _lock)| &record.spec);
     let mut plan = plan_restore(&containers, &saved.spec, current, options)?;
     containers.fit_disk(&mut plan, saved.used_bytes, 0)?;
     let fill = |spec: &ContainerSpec| {
         let mut root = containers.stage_empty(spec)?;
-        unpack(worker, id, data, &root)?;
+        unpack(worker, id, stored, &root)?;
         setup::keep_login(&mut root, &saved.spec, spec)?;
         Ok(root)
     };
@@ -144,14 +132,21 @@ fn restore_with(
     containers.details(&containers.load(&id.uuid)?)
 }
 
-fn unpack(worker: &Worker, id: &BackupRef, data: Data, root: &Root) -> Result<()> {
+/// Unpacks the `stored` backup, or else the one that the other node sends.
+fn unpack(
+    worker: &Worker,
+    id: &BackupRef,
+    stored: Option<StoredBackup>,
+    root: &Root,
+) -> Result<()> {
     let name = id.to_string();
-    let (input, size, _storage): (Box<dyn Read + Send>, _, _) = match data {
-        Data::File { file, _storage } => {
-            let size = file.metadata().at(&name)?.len();
-            (Box::new(file), Some(size), Some(_storage))
+    let mut size = None;
+    let input: Box<dyn Read + Send> = match &stored {
+        Some(StoredBackup { file, .. }) => {
+            size = Some(file.metadata().at(&name)?.len());
+            Box::new(file)
         }
-        Data::OtherNode => (Box::new(worker.channel.open_stream()?), None, None),
+        None => Box::new(worker.channel.open_stream()?),
     };
     let input = ProgressReader::new(&worker.channel, input, size);
     let input = decompress(input).map_err(|error| damaged(&name, error))?;

@@ -5,8 +5,6 @@
 
 mod disk;
 
-use std::sync::mpsc::Receiver;
-
 use peerage_guest::vm::{BackupRef, RestoreOptions, VmDetails, VmErrorKind, VmId};
 use peerage_vm::plan::{Fill, Plan, RestoreSource, plan_restore};
 use peerage_vm::spec::{Disk, VmSpec};
@@ -14,6 +12,7 @@ use peerage_vm::{Result, fail};
 use tracing::{info, warn};
 
 use self::disk::restore_disk;
+use super::backend::BackupSource;
 use super::contents::{Contents, DiskLocation, verify_and_read_contents};
 use super::remote::{Offer, receive_offer};
 use super::storage_thread::StorageThread;
@@ -44,36 +43,32 @@ pub(super) fn restore(
     worker: &Worker,
     id: &BackupRef,
     options: &RestoreOptions,
+    source: BackupSource,
 ) -> Result<VmDetails> {
-    let storage = StorageThread::start(worker, &id.storage, &id.uuid)?;
-    let name = id.backup.clone();
-    let mode = worker.run_mode();
-    restore_with(worker, id, options, || {
-        let contents =
-            storage.run(move |repository| verify_and_read_contents(repository, &name, mode))?;
-        Ok((contents, DiskLocation::ThisNode))
-    })
+    match source {
+        BackupSource::ThisNode => {
+            // The thread holds the lock that keeps the backup from being deleted during the copy.
+            let storage = StorageThread::start(worker, &id.storage, &id.uuid)?;
+            let name = id.backup.clone();
+            let mode = worker.run_mode();
+            restore_with(worker, id, options, || {
+                let contents = storage
+                    .run(move |repository| verify_and_read_contents(repository, &name, mode))?;
+                Ok((contents, DiskLocation::ThisNode))
+            })
+        }
+        BackupSource::OtherNode(frames) => restore_with(worker, id, options, || {
+            let Offer { spec, needed_bytes, firmware, excluded_disks, .. } =
+                receive_offer(worker, id, frames)?;
+            // The plan takes only the sizes from these chains. Their files are never opened.
+            let chains = spec.disks.iter().map(|disk| (disk.index, disk.chain.clone())).collect();
+            let contents = Contents { spec, chains, firmware, excluded_disks };
+            Ok((contents, DiskLocation::OtherNode(needed_bytes)))
+        }),
+    }
 }
 
-/// Like [`restore`], for a backup that another node verifies and sends.
-pub(super) fn restore_from_peer(
-    worker: &Worker,
-    id: &BackupRef,
-    options: &RestoreOptions,
-    frames: Receiver<Vec<u8>>,
-) -> Result<VmDetails> {
-    restore_with(worker, id, options, || {
-        let Offer { spec, needed_bytes, firmware, excluded_disks, .. } =
-            receive_offer(worker, id, frames)?;
-        // The plan takes only the sizes from these chains. Their files are never opened.
-        let chains = spec.disks.iter().map(|disk| (disk.index, disk.chain.clone())).collect();
-        Ok((
-            Contents { spec, chains, firmware, excluded_disks },
-            DiskLocation::OtherNode(needed_bytes),
-        ))
-    })
-}
-
+/// `read_backup` is called late, so that a restore in place is refused before a long verification.
 fn restore_with(
     worker: &Worker,
     id: &BackupRef,

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use peerage_engines::RunState;
 use peerage_guest::vm::{
     ByteSize, CheckKind, CheckResult, Departure, HandoverInput, MigrationChecks, MigrationPhase,
-    MigrationState, VmError, VmEvent, VmId,
+    VmError, VmEvent, VmId,
 };
 use peerage_vm::Result;
 use peerage_vm::failover::LeaseOwner;
@@ -31,7 +31,7 @@ use crate::error::interrupted;
 use crate::export::sockets::Sockets;
 use crate::host::Host;
 use crate::ownership::local::LocalOwnership;
-use crate::state::migration_journal::{Journal, boot_id};
+use crate::state::migration_journal::Journal;
 use crate::state::{LOCK_TIMEOUT, LockMode, migration_journal as journal};
 use crate::storage::probes::Probes;
 use crate::storage::{files, volumes};
@@ -60,22 +60,26 @@ pub(crate) fn send(
 
     let Plan { offer, checks, disks_to_copy, shared_storages, lease_owner } =
         negotiate(worker, &link, &vm, departure)?;
-    if worker.context.is_dry_run || checks.failure().is_some() {
-        link.send(&Message::Decline);
+    if !accept_or_decline(worker, &link, &checks) {
         return Ok(checks);
-    }
-
-    for check in &checks.checks {
-        if check.result == CheckResult::Warning {
-            worker.channel.warn(&check.message);
-        }
     }
 
     // Once it is stored, the journal protects the VM in place of the VM's lock: other operations
     // check for it, and so does the hook that libvirt runs before it starts a VM.
     worker.system.install_hook(&worker.state)?;
     let _migration_lock = journal::lock(&worker.state, &offer.id, Duration::ZERO)?;
-    let journal = first_journal(departure, &offer, disks_to_copy, shared_storages);
+    let journal = Journal {
+        copied: disks_to_copy,
+        shared: shared_storages,
+        was_running: offer.running.is_some() && !offer.is_paused,
+        ..Journal::new(
+            &offer.id,
+            &offer.spec.id,
+            &offer.spec.name,
+            &departure.peer,
+            MigrationPhase::Sending,
+        )
+    };
     let mut side = store_journal(worker, &VmHandover, &link, journal)?;
     drop(vm_lock);
 
@@ -143,24 +147,17 @@ fn negotiate(worker: &Worker, link: &Link, vm: &Vm, departure: &Departure) -> Re
     Ok(Plan { offer, checks, disks_to_copy, shared_storages, lease_owner })
 }
 
-fn first_journal(
-    departure: &Departure,
-    offer: &Offer,
-    copied: BTreeSet<u8>,
-    shared: BTreeSet<String>,
-) -> Journal {
-    let state = MigrationState {
-        id: offer.id.clone(),
-        vm: offer.spec.id.clone(),
-        name: offer.spec.name.clone(),
-        peer: departure.peer.clone(),
-        phase: MigrationPhase::Sending,
-        is_active: false,
-        problem: None,
-    };
-    let is_live = offer.running.is_some();
-    let was_running = is_live && !offer.is_paused;
-    Journal { state, copied, shared, was_running, boot: boot_id() }
+/// Returns whether the migration goes ahead. If so, shows the warnings of its checks. Otherwise
+/// sends the target a refusal.
+pub(super) fn accept_or_decline(worker: &Worker, link: &Link, checks: &MigrationChecks) -> bool {
+    if worker.context.is_dry_run || checks.failure().is_some() {
+        link.send(&Message::Decline);
+        return false;
+    }
+    for check in checks.checks.iter().filter(|check| check.result == CheckResult::Warning) {
+        worker.channel.warn(&check.message);
+    }
+    true
 }
 
 /// Aborts the migration after a failed transfer. Returns the target's error if it sends one, and
