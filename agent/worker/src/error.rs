@@ -8,6 +8,7 @@ use peerage_guest::vm::{VmError, VmErrorKind, printable};
 use peerage_helper::program::run_with;
 use peerage_vm::archive::ArchiveError;
 use peerage_vm::{Result, fail};
+use tracing::warn;
 
 pub(crate) trait AtPath<T> {
     /// Adds the path to an error.
@@ -32,6 +33,19 @@ impl<T, E: Into<io::Error>> AtPath<T> for std::result::Result<T, E> {
                 permissions; an NFS export needs no_root_squash"
             ),
             _ => fail!(Failed, "{path}: {error}"),
+        }
+    }
+}
+
+pub(crate) trait OrLog {
+    /// Logs the error of a step that the operation can do without.
+    fn or_log(self, message: &str);
+}
+
+impl<T, E: Display> OrLog for std::result::Result<T, E> {
+    fn or_log(self, message: &str) {
+        if let Err(error) = self {
+            warn!(%error, "{message}");
         }
     }
 }

@@ -28,6 +28,7 @@ use rustix::process::Pid;
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
+use tracing::{info, warn};
 
 use crate::error::{AtPath as _, run};
 use crate::hypervisor::{
@@ -190,6 +191,7 @@ impl Hypervisor for Libvirt {
     }
 
     fn start(&self, id: &VmId) -> Result<()> {
+        info!(vm = %id, "starting the domain");
         self.call(async |admin| admin.start(id).await)
     }
 
@@ -270,7 +272,7 @@ impl Hypervisor for Libvirt {
         // libvirt can kill QEMU, and then fail the call because the domain no longer runs.
         match self.state(id) {
             Ok(Some(state)) if state.live_xml.is_none() => {
-                tracing::warn!(vm = %id, %error, "the domain has stopped despite an error");
+                warn!(vm = %id, %error, "the domain has stopped despite an error");
                 Ok(())
             }
             _ => Err(error),

@@ -37,6 +37,7 @@ pub(crate) fn recover(worker: &Worker) -> Result<VmOutcome> {
     }
     for kind in BTreeSet::from_iter(ids.iter().map(VmId::kind)) {
         if let Err(error) = backend_for(kind).wake(worker) {
+            warn!(?kind, %error, "cannot wake the engine");
             problems.push(error.message);
         }
     }
@@ -90,9 +91,13 @@ fn sweep_tombstones(worker: &Worker) -> Result<Vec<VmId>> {
             if let Err(error) = fs::remove_file(state.path(&id, TOMBSTONE)) {
                 warn!(vm = %id, %error, "cannot remove the expired tombstone");
             }
-        } else if backend_for(id.kind()).is_removed(worker, &id).unwrap_or(false) {
-            // A removal writes its tombstone before its commit.
-            removed.push(id);
+            continue;
+        }
+        // A removal writes its tombstone before its commit.
+        match backend_for(id.kind()).is_removed(worker, &id) {
+            Ok(true) => removed.push(id),
+            Ok(false) => {}
+            Err(error) => warn!(vm = %id, %error, "cannot check whether the guest is removed"),
         }
     }
 

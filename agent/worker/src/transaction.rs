@@ -179,6 +179,7 @@ impl<'w> Transaction<'w> {
 
     /// Restores the old spec, after `cause` has prevented the commit.
     fn roll_back(&self, cause: &VmError) -> Result<()> {
+        info!(vm = %self.plan.spec.id, "rolling the transaction back");
         if let Err(why) = settle(self.worker, &self.plan.spec.id) {
             fail!(
                 Interrupted,
@@ -210,12 +211,12 @@ impl<'w> Transaction<'w> {
             let new_volume = new_volumes.iter().find(|(index, _)| *index == disk.index);
             if let Some((_, contents)) = new_volume {
                 worker.channel.check_cancelled()?;
-                info!(vm = %spec.id, volume = disk.path(), "creating a volume");
                 volumes::create(worker, disk, contents, self.begun_record.qemu_user)?;
             }
         }
 
         if let Some(fill) = self.filler.take() {
+            info!(vm = %spec.id, "filling the new volumes");
             fill(spec)?;
         }
 
@@ -317,6 +318,7 @@ fn delete_vm(worker: &Worker, id: &VmId, discarded: &VmSpec) -> Result<()> {
         return refuse_running(discarded);
     }
 
+    info!(vm = %id, "deleting the VM");
     if state.is_some() {
         worker.hypervisor.undefine(id)?;
     }

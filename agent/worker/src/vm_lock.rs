@@ -4,6 +4,7 @@ use std::fs::File;
 
 use peerage_guest::vm::VmId;
 use peerage_vm::{Result, fail};
+use tracing::info;
 
 use crate::records::staged_snapshots;
 use crate::running::hotplug;
@@ -70,6 +71,7 @@ fn lacks_snapshots(worker: &Worker, id: &VmId) -> Result<bool> {
 
 /// Finishes or undoes whatever was interrupted on a VM. The caller holds the VM's lock.
 pub(crate) fn finish_interrupted(worker: &Worker, id: &VmId) -> Result<()> {
+    info!(vm = %id, "finishing interrupted work");
     if let Some(spec) = worker.state.read(id)?.and_then(|record| record.spec) {
         lease::require(&worker.state, &spec)?;
     }

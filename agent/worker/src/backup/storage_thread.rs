@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use peerage_guest::vm::VmId;
 use peerage_vm::{Result, fail};
+use tracing::Span;
 
 use super::repository::Repository;
 use crate::channel::Channel;
@@ -38,7 +39,9 @@ impl StorageThread {
         let mut repository = Repository::new(worker, storage, vm)?;
         let (tasks, queue) = mpsc::channel::<Task>();
         let has_progressed = repository.has_progressed.clone();
+        let span = Span::current();
         thread::spawn(move || {
+            let _entered = span.enter();
             for task in queue {
                 task(&mut repository);
             }

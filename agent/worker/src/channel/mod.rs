@@ -2,6 +2,9 @@
 //!
 //! The worker sends events as lines of JSON. The agent sends length-prefixed frames, such as the
 //! data of an upload, and cancels the operation by closing the socket.
+//!
+//! The steps and the warnings that an operation reports to its user are also logged here, so they
+//! must not contain a secret.
 
 pub(crate) mod frame_reader;
 
@@ -20,9 +23,9 @@ use peerage_guest::vm::{DataChannel, FRAME_BYTES_MAX, VmError, VmErrorKind, VmEv
 use peerage_monitor_proto::tasks::warning_line;
 use peerage_vm::Result;
 use rustix::net::{SendFlags, send};
-use tracing::warn;
+use tracing::{info, warn};
 
-use crate::error::AtPath as _;
+use crate::error::{AtPath as _, OrLog as _};
 
 /// How many frames are read ahead.
 const FRAMES_MAX: usize = 8;
@@ -79,14 +82,15 @@ impl Channel {
     pub(crate) fn send(&self, event: &VmEvent) {
         let _write_guard = self.next_progress.lock().unwrap_or_else(PoisonError::into_inner);
         // The work, or its undoing, must go on even if the agent is gone.
-        let _ = (&self.socket).write_all(&encode(event));
+        (&self.socket).write_all(&encode(event)).or_log("cannot send an event to the agent");
     }
 
     /// Sends a short event, and passes the file descriptor of `socket` to the agent with it.
     pub(crate) fn send_socket(&self, event: &VmEvent, socket: BorrowedFd<'_>) {
         let _write_guard = self.next_progress.lock().unwrap_or_else(PoisonError::into_inner);
         // As in `send`, the work goes on if the agent is gone.
-        let _ = send_with_fd(&self.socket, &encode(event), socket);
+        send_with_fd(&self.socket, &encode(event), socket)
+            .or_log("cannot pass a socket to the agent");
     }
 
     /// Returns a new data connection, whose other end the agent gets.
@@ -96,19 +100,28 @@ impl Channel {
         Ok(stream)
     }
 
-    pub(crate) fn report(&self, line: impl Display) {
+    /// Adds a line to the task's output without logging it: one that is repeated often, or that
+    /// quotes a foreign configuration, which may contain secrets.
+    pub(crate) fn print(&self, line: impl Display) {
         self.send(&VmEvent::Output(line.to_string()));
     }
 
-    pub(crate) fn warn(&self, warning: impl Display) {
-        self.report(warning_line(&warning.to_string()));
+    /// Reports a step of the operation, in the task's output and in the log.
+    pub(crate) fn report(&self, step: impl Display) {
+        info!("{step}");
+        self.print(step);
     }
 
-    /// Warns of an error that does not end the operation. It is also logged, because nobody reads
-    /// the output of a recovery.
+    pub(crate) fn warn(&self, warning: impl Display) {
+        warn!("{warning}");
+        self.print(warning_line(&warning.to_string()));
+    }
+
+    /// Warns of an error that does not end the operation. The log names the guest, because a
+    /// recovery works on many.
     pub(crate) fn warn_of_error(&self, vm: &VmId, error: &VmError) {
         warn!(%vm, %error, "continuing after an error");
-        self.warn(error);
+        self.print(warning_line(&error.to_string()));
     }
 
     /// Sends the progress, unless that would block. A line this short is sent whole or not at all.

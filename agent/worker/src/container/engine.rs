@@ -1,4 +1,6 @@
 //! A blocking connection to Incus or LXD, for the instances of peerage's project.
+//!
+//! Each change of an instance is logged here. The instance's name has the UUID of its container.
 
 use std::cell::OnceCell;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -11,6 +13,7 @@ use peerage_vm::{Result, fail};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tracing::info;
 
 use crate::error::AtPath as _;
 use crate::system::HostSystem;
@@ -196,6 +199,7 @@ impl Engine {
             "devices": settings.devices,
             "source": source,
         });
+        info!(instance = name, "creating the instance");
         self.run("POST", &format!("/1.0/instances?project={PROJECT}"), &body)
     }
 
@@ -215,10 +219,12 @@ impl Engine {
             "config": settings.config,
             "devices": settings.devices,
         });
+        info!(instance = name, "configuring the instance");
         self.run("PUT", &instance_path(name, ""), &body)
     }
 
     pub(super) fn rename(&self, name: &str, new_name: &str) -> Result<()> {
+        info!(instance = name, new_name, "renaming the instance");
         self.run("POST", &instance_path(name, ""), &json!({"name": new_name}))
     }
 
@@ -227,6 +233,7 @@ impl Engine {
         if self.instance(name)?.is_none() {
             return Ok(());
         }
+        info!(instance = name, "deleting the instance or the snapshot");
         self.run("DELETE", &instance_path(&name.replace('/', "/snapshots/"), ""), &Value::Null)
     }
 
@@ -238,6 +245,7 @@ impl Engine {
             Power::Freeze => json!({"action": "freeze", "timeout": -1}),
             Power::Thaw => json!({"action": "unfreeze", "timeout": -1}),
         };
+        info!(instance = name, ?power, "changing the state of the instance");
         self.run("PUT", &instance_path(name, "/state"), &body)
     }
 
@@ -250,10 +258,12 @@ impl Engine {
     }
 
     pub(crate) fn take_snapshot(&self, name: &str, snapshot: &str) -> Result<()> {
+        info!(instance = name, snapshot, "taking the snapshot");
         self.run("POST", &instance_path(name, "/snapshots"), &json!({"name": snapshot}))
     }
 
     pub(super) fn restore_snapshot(&self, name: &str, snapshot: &str) -> Result<()> {
+        info!(instance = name, snapshot, "rolling back to the snapshot");
         self.run("PUT", &instance_path(name, ""), &json!({"restore": snapshot}))
     }
 

@@ -46,6 +46,7 @@ pub(crate) use self::engine::Power;
 pub(crate) use self::pool_directory::check_files;
 pub(crate) use self::root::Root;
 pub(crate) use self::settle::{recover, wake_engine};
+use crate::error::OrLog as _;
 use crate::worker::Worker;
 
 /// The context of an operation on containers.
@@ -59,7 +60,8 @@ impl<'w> Containers<'w> {
         // Each level of a directory tree keeps a descriptor open. If the limit cannot be raised,
         // only a very deep tree fails, with an error that says so.
         let limit = getrlimit(Resource::Nofile);
-        let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
+        setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })
+            .or_log("cannot raise the limit of open files");
         Ok(Self { worker, engine: Engine::new(worker.system.as_ref())? })
     }
 }

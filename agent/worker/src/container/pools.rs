@@ -19,6 +19,7 @@ use rustix::fs::{fstat, fstatfs};
 use rustix::process::geteuid;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tracing::info;
 
 use super::pool_directory::{check_mount, pool_name, set_leftovers_aside};
 use super::record::read_all;
@@ -233,6 +234,7 @@ impl Containers<'_> {
         let description = format!("The storage {} of peerage", disk.storage);
         let body =
             json!({"name": name, "driver": driver, "description": description, "config": config});
+        info!(pool = name, source, "creating the pool");
         match self.engine.run("POST", "/1.0/storage-pools", &body) {
             Ok(()) => Ok(name),
             Err(why) if driver == "zfs" => fail!(

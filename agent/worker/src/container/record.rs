@@ -10,6 +10,7 @@ use peerage_vm::container::{Card, ContainerSpec, SavedSnapshot};
 use peerage_vm::format::Stored;
 use peerage_vm::{Result, fail, fail_at};
 use serde::{Deserialize, Serialize};
+use tracing::info;
 
 use super::Containers;
 use crate::new_guest::check_vm_limit;
@@ -66,6 +67,21 @@ pub(crate) enum Work {
     Remove,
 }
 
+impl Work {
+    /// Returns its name for the log. `Debug` would show a spec, with the hash of its password.
+    pub(super) fn name(&self) -> &'static str {
+        match self {
+            Self::Create => "create",
+            Self::Prepare { .. } => "prepare",
+            Self::Replace => "replace",
+            Self::WriteSettings(_) => "write_settings",
+            Self::DeleteSnapshots(_) => "delete_snapshots",
+            Self::RollBack { .. } => "roll_back",
+            Self::Remove => "remove",
+        }
+    }
+}
+
 impl Stored for Record {
     fn lowest_format(&self) -> u32 {
         let snapshots = self.snapshots.iter().map(|saved| saved.spec.lowest_format());
@@ -90,7 +106,10 @@ impl Record {
     /// Stores it with `work`.
     pub(crate) fn store(&mut self, state: &StateDir, work: Option<Work>) -> Result<()> {
         self.work = work;
-        state.write_json(&self.spec.id, CONTAINER_EXTENSION, self)
+        state.write_json(&self.spec.id, CONTAINER_EXTENSION, self)?;
+        let work = self.work.as_ref().map_or("none", Work::name);
+        info!(container = %self.spec.id, work, "record stored");
+        Ok(())
     }
 
     /// Returns the changes that the run which began at `started` lacks.

@@ -5,6 +5,7 @@ use peerage_guest::vm::{VmDetails, VmId};
 use peerage_helper::vms::CONTAINER_EXTENSION;
 use peerage_vm::container::{ContainerSpec, Startability};
 use peerage_vm::{Result, fail};
+use tracing::info;
 
 use super::Containers;
 use super::record::{Record, Work, instance_name, staging_name};
@@ -60,6 +61,7 @@ impl Containers<'_> {
         let worker = self.worker;
         let spec = &record.spec;
         let id = &spec.id;
+        info!(container = %id, "forgetting the container, and keeping its files");
         if self.engine.instance(&instance_name(id))?.is_some() {
             if let Err(why) = self.configure(&spec.detached(), Startability::Locked) {
                 worker.channel.warn_of_error(id, &why);

@@ -7,7 +7,7 @@ use peerage_guest::vm::{ByteSize, VmErrorKind, VmId};
 use peerage_helper::vms::CONTAINER_EXTENSION;
 use peerage_vm::container::{ContainerSpec, InstanceConfig, Startability, setup};
 use peerage_vm::{Result, fail};
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
 use super::record::{Record, Work, instance_name, staging_name, temporary_name};
 use super::{Containers, Power};
@@ -55,6 +55,9 @@ impl Containers<'_> {
     ) -> Result<T> {
         let id = record.spec.id.clone();
         let result = record.store(&self.worker.state, Some(begun)).and_then(|()| steps(record));
+        if let Err(error) = &result {
+            warn!(container = %id, %error, "transaction failed");
+        }
         let settled = self.settle(&id);
         let has_work_left = !matches!(
             Record::read(&self.worker.state, &id),
@@ -73,9 +76,19 @@ impl Containers<'_> {
 
     /// Ends the work in a container's record. The caller holds the container's lock.
     pub(crate) fn settle(&self, id: &VmId) -> Result<()> {
-        let state = &self.worker.state;
-        let Some(mut record) = Record::read(state, id)? else { return Ok(()) };
+        let Some(record) = Record::read(&self.worker.state, id)? else { return Ok(()) };
         let Some(work) = record.work.clone() else { return Ok(()) };
+        info!(container = %id, work = work.name(), "settling the transaction");
+        let settled = self.finish_work(id, record, work);
+        match &settled {
+            Ok(()) => info!(container = %id, "transaction settled"),
+            Err(error) => warn!(container = %id, %error, "cannot settle the transaction"),
+        }
+        settled
+    }
+
+    fn finish_work(&self, id: &VmId, mut record: Record, work: Work) -> Result<()> {
+        let state = &self.worker.state;
         // The last worker may have died before its record was durable.
         state.sync()?;
         self.engine.wait_until_idle(id)?;
@@ -114,7 +127,6 @@ impl Containers<'_> {
     }
 
     fn delete_all(&self, id: &VmId, work: &Work) -> Result<()> {
-        info!(container = %id, ?work, "deleting a container");
         self.engine.delete(&staging_name(id))?;
         self.engine.delete(&temporary_name(id))?;
         if *work == Work::Remove {
@@ -223,7 +235,7 @@ impl Containers<'_> {
         self.configure(spec, Startability::Locked)?;
         // The engine shifts first, and then fails at the device that locks the instance.
         if let Err(error) = self.engine.power(&name, Power::Start) {
-            debug!(container = %spec.id, %error, "the IDs are shifted");
+            info!(container = %spec.id, %error, "the IDs are shifted");
         }
         self.open_root(location, &name)?.complete_acl_shift()
     }

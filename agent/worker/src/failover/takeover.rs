@@ -14,7 +14,7 @@ use peerage_guest::vm::{
 use peerage_vm::failover::{Goal, LeaseRecord, Protection};
 use peerage_vm::ownership::Ownership;
 use peerage_vm::{Result, fail};
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::stored_vms::{StoredVms, find_one};
 use crate::lease::checks::check_storage;
@@ -121,6 +121,7 @@ pub(super) fn take_over(worker: &Worker, order: &FailoverOrder) -> Result<VmDeta
     worker.channel.report("acquired the lease");
     let result = take_reserved(worker, &lease, order, early_plan);
     if result.is_err() && lease.own_record()?.is_none() {
+        info!(vm = %id, "the takeover has failed; releasing the lease");
         // The supervisor repeats this.
         if let Err(error) = lease.release() {
             warn!(vm = %id, %error, "cannot release the lease");

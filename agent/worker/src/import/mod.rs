@@ -23,6 +23,7 @@ use peerage_helper::vms::IMPORT_PERMIT_EXTENSION;
 use peerage_vm::plan::{ImportPlan, plan_import};
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
+use tracing::info;
 
 use self::source::{Guest, Source};
 use crate::host::Host;
@@ -64,6 +65,7 @@ fn create(worker: &Worker, order: &ImportOrder, frames: Receiver<Vec<u8>>) -> Re
     if guest.summary().digest != order.digest || guest.kind() != order.id.kind() {
         fail!(Refused, "the source has changed since it was checked: import it again");
     }
+    info!(vm = %order.id, mode = ?worker.run_mode(), "source of the import checked");
     match guest {
         Guest::Vm(source) => import_vm(worker, order, *source),
         Guest::Container(source) => source.import(worker, order),

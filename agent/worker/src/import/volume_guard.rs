@@ -14,7 +14,7 @@ use rustix::fs::{major, minor};
 use tracing::warn;
 
 use crate::channel::Channel;
-use crate::error::{AtPath as _, run};
+use crate::error::{AtPath as _, OrLog as _, run};
 use crate::operations::upload::unpack::is_all_zero;
 use crate::worker::is_plain_name;
 
@@ -43,7 +43,10 @@ impl Activation {
         }
         let volume = format!("{group}/{name}");
         // If this fails, the caller reports the missing device.
-        run(&["lvchange", "--activate=y", "--ignoreactivationskip", &volume]).ok()?;
+        if let Err(error) = run(&["lvchange", "--activate=y", "--ignoreactivationskip", &volume]) {
+            warn!(volume, %error, "cannot activate the volume");
+            return None;
+        }
         Some(Self(volume))
     }
 }
@@ -76,7 +79,8 @@ impl VolumeGuard {
             opened => opened.at(path)?,
         };
         // A file system without locks still has the other checks.
-        let _ = fcntl(&file, FcntlArg::F_OFD_SETLK(&byte_lock(libc::F_RDLCK, NO_WRITERS_BYTE)));
+        fcntl(&file, FcntlArg::F_OFD_SETLK(&byte_lock(libc::F_RDLCK, NO_WRITERS_BYTE)))
+            .or_log("cannot lock the source volume");
 
         let mut guard = Self {
             path: path.to_owned(),
@@ -137,7 +141,7 @@ impl VolumeGuard {
         }
 
         // A write counts only once it has left the page cache. A device without a cache has none.
-        let _ = self.file.sync_all();
+        self.file.sync_all().or_log("cannot flush the source volume");
         let statistics =
             format!("/sys/dev/block/{}:{}/stat", major(metadata.rdev()), minor(metadata.rdev()));
         let text = fs::read_to_string(&statistics).at(&statistics)?;

@@ -32,7 +32,7 @@ use tracing::{info, warn};
 
 use super::marks::Marks;
 use super::sanlock::{self, AREA_BYTES, HOSTS_MAX, SECTOR_BYTES, TIMESTAMP_BYTES};
-use crate::error::{AtPath as _, optional};
+use crate::error::{AtPath as _, OrLog as _, optional};
 use crate::ownership::local::LocalIdentity;
 use crate::state::{LOCK_TIMEOUT, LockMode, StateDir};
 use crate::storage::files::{self, IfMissing};
@@ -106,7 +106,7 @@ fn create_new(file: &FileRef, fill: impl FnOnce(&mut File) -> Result<()>) -> Res
     drop(opened);
     if let Err(error) = filled {
         // A leftover is harmless.
-        let _ = replacement.discard();
+        replacement.discard().or_log("cannot remove a temporary file");
         return Err(error);
     }
     match replacement.commit().at(&path) {

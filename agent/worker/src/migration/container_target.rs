@@ -11,6 +11,7 @@ use peerage_guest::vm::{CheckKind, MigrationChecks, MigrationPhase, printable};
 use peerage_vm::container::{ContainerHost as _, Plan, plan_arrival};
 use peerage_vm::format::NEWEST_FORMAT;
 use peerage_vm::{Result, fail};
+use tracing::info;
 
 use super::container::ContainerHandover;
 use super::container_offer::ContainerOffer;
@@ -159,6 +160,7 @@ fn receive_tree(
     name: &str,
     root: &Root,
 ) -> Result<()> {
+    info!(container = name, "receiving files");
     link.send(&Message::Listening);
     loop {
         channel.check_cancelled()?;

@@ -12,7 +12,7 @@ use peerage_engines::RunState;
 use peerage_guest::vm::{ByteSize, VmError, VmErrorKind, VmEvent, VmId};
 use peerage_vm::Result;
 use peerage_vm::migration::{Convergence, Sample};
-use tracing::warn;
+use tracing::{Span, warn};
 
 use crate::channel::Channel;
 use crate::hypervisor::Hypervisor;
@@ -47,8 +47,10 @@ pub(super) fn run_monitored<T>(
     // Nothing is sent on this channel. Dropping the sender stops the monitor.
     let (stop_sender, stop_receiver) = sync_channel(0);
     thread::scope(|scope| {
-        let monitor = scope
-            .spawn(move || monitor_job(&hypervisor, channel, id, initial_state, &stop_receiver));
+        let span = Span::current();
+        let monitor = scope.spawn(move || {
+            span.in_scope(|| monitor_job(&hypervisor, channel, id, initial_state, &stop_receiver))
+        });
         let result = perform();
         drop(stop_sender);
         let abort_reason = monitor.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
@@ -173,9 +175,9 @@ impl ProgressReporter<'_> {
             ByteSize(remaining)
         );
         if throttle == 0 {
-            self.channel.report(line);
+            self.channel.print(line);
         } else {
-            self.channel.report(format_args!("{line}; the guest is throttled by {throttle} %"));
+            self.channel.print(format_args!("{line}; the guest is throttled by {throttle} %"));
         }
         self.last_line_at = Instant::now();
         self.sent_at_last_line = sent;

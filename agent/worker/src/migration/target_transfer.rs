@@ -13,7 +13,7 @@ use peerage_vm::host::capabilities::QemuUser;
 use peerage_vm::migration::{Arrival, Offer, advance, sanitize_cookie};
 use peerage_vm::plan::Fill;
 use peerage_vm::spec::{Disk, VmSpec};
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::link::{Link, Message};
 use super::side::Side;
@@ -111,6 +111,7 @@ impl<'a> Transfer<'a> {
     /// Has a new QEMU receive the memory and the disks that are in use. Then syncs those disks, and
     /// writes the files that the guest has changed in the meantime.
     fn receive_running_vm(&mut self, running_spec: &VmSpec) -> Result<()> {
+        info!(vm = %self.spec.id, "receiving the running VM");
         let parameters = self.start_incoming_qemu(running_spec)?;
         self.finish_parameters = Some(parameters);
 
@@ -145,6 +146,7 @@ impl<'a> Transfer<'a> {
             Some(length) => vec![whole_file::open_destination(disk, *length)?],
             None => volumes::open(self.worker, &disk.chain)?,
         };
+        info!(vm = %self.spec.id, disk = disk.name(), "receiving a disk");
         self.link.send(&Message::Listening);
         let socket = self.sockets.path(DataChannel::Copy);
         let server = QemuImg::new(&self.worker.channel, &disk.path())?;

@@ -81,11 +81,12 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
     }
 
     for difference in &differences {
-        worker.channel.report(difference);
+        worker.channel.print(difference);
     }
     for warning in &warnings {
         worker.channel.warn(warning);
     }
+    info!(vm = %id, "adoption begun");
     let qemu_user = capabilities.qemu_user;
     worker.system.install_hook(&worker.state)?;
     worker.channel.check_cancelled()?;
@@ -187,6 +188,7 @@ fn has_definition(worker: &Worker, id: &VmId, xml: &str) -> bool {
 
 /// Undoes an adoption. A domain that was unmanaged has no `old_record`.
 fn restore_record(worker: &Worker, id: &VmId, old_record: Option<&Record>) -> Result<()> {
+    info!(vm = %id, "rolling the adoption back");
     worker.state.remove_file(id, OVERRIDE)?;
     match old_record {
         Some(record) => worker.state.write(id, record),

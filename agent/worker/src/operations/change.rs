@@ -387,7 +387,8 @@ fn change_media(worker: &Worker, spec: &VmSpec, live: &Domain, changes: &VmChang
         set_medium(worker, &spec.id, drive, cd.image.as_ref()).map(|()| changed += 1)
     });
     let result = inserted.and_then(|()| check_open_files(worker.system.as_ref(), spec, &expected));
-    if result.is_err() {
+    if let Err(error) = &result {
+        warn!(vm = %spec.id, %error, "ejecting the new CDs again");
         for (_, drive) in &media[..changed] {
             set_medium(worker, &spec.id, drive, None)?;
         }

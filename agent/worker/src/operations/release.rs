@@ -152,6 +152,7 @@ fn check_independent(vm: &Vm, domain: &Domain) -> Result<()> {
 fn release(worker: &Worker, vm: &Vm, xml: &str) -> Result<()> {
     let spec = &vm.spec;
     worker.channel.check_cancelled()?;
+    info!(vm = %spec.id, "undoing the adoption");
     let editor = DiskEditor::new(worker, &spec.id)?;
     for disk in vm.used_disks() {
         // A VM with a damaged or missing disk can be given back too.

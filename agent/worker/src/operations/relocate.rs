@@ -16,6 +16,7 @@ use peerage_vm::plan::Plan;
 use peerage_vm::relocation::{FileRole, Relocation};
 use peerage_vm::spec::{Disk, StorageDir, VmSpec};
 use peerage_vm::{Result, fail};
+use tracing::info;
 
 use crate::host::Host;
 use crate::lease::checks::check_spec;
@@ -95,6 +96,7 @@ fn switch(worker: &Worker, relocation: &Relocation, dir: &StorageDir) -> Result<
     let spec = &relocation.spec;
     let qemu_user = Host::new(worker)?.capabilities.qemu_user;
     worker.channel.check_cancelled()?;
+    info!(vm = %spec.id, path = dir.root, "switching to the new path of the storage");
     define(worker, spec)?;
     relocate_snapshots(worker, relocation, dir)?;
 

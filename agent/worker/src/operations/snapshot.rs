@@ -318,6 +318,7 @@ fn roll_back(
     intent::begin(worker, id, &Intent { discard, foreign, ..Intent::new(Action::Rollback, name) })?;
     // The owner record shows a takeover whether the disks may be from different times.
     if let Err(error) = publish(worker, &vm.spec) {
+        warn!(vm = %id, snapshot = name, %error, "withdrawing the rollback");
         worker.state.remove_file(id, SNAPSHOT_INTENT).map_err(interrupted)?;
         publish_or_warn(worker, &vm.spec);
         return Err(error);

@@ -199,6 +199,7 @@ fn freeze_or_give_up(worker: &Worker, spec: &VmSpec, node: &str) -> Result<Owner
     let id = &spec.id;
     let name = &spec.name;
     if has_only_rbd_records(worker, spec) && worker.system.qemu_pid_of(id).is_some() {
+        warn!(vm = %id, node, "killing the QEMU of a VM that was taken over");
         worker.hypervisor.destroy(id)?;
     }
     if worker.system.freeze_qemu(id)? {
@@ -241,6 +242,7 @@ pub(crate) fn delete_definition(worker: &Worker, spec: &VmSpec) -> Result<()> {
         fail!(Failed, "libvirt is still working on the VM");
     }
 
+    info!(vm = %id, "deleting the definition of a VM that was taken over");
     // These may be the only copies of the VM's secrets.
     state.write_json(id, &format!("{FORMER}.spec"), spec)?;
     for (file_name, bytes) in StateFiles::read_firmware(worker, spec)?.into_named() {

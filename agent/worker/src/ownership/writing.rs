@@ -273,7 +273,8 @@ impl<'a> Draft<'a> {
             return replaced;
         }
 
-        // The way out of a full storage is to move or remove a disk, so the copy makes room for that.
+        // A user frees a full storage by moving or removing a disk, which needs a new record.
+        info!(vm = %self.id, "removing the copy of the spec, to free space for the owner record");
         driver.remove_spec_copy(self.id)?;
         location.store.write(name, &bytes, IfExists::Replace)?;
         driver.write_spec_copy(self.id, &copy)

@@ -113,6 +113,7 @@ pub(crate) fn wait_for_disks(worker: &Worker, plan: &Plan) -> Result<()> {
     for warning in plan.all_warnings(worker)? {
         worker.channel.warn(warning);
     }
+    info!(vm = %plan.spec.id, "takeover begun; waiting until no disk is in use");
     activity::wait_until_idle(worker, &plan.watched_disks())
 }
 
@@ -296,6 +297,7 @@ pub(crate) fn commit(
     loss_marks::write(worker, id, record.generation, &disks.before_renaming(&spec))?;
     let claim = OwnerRecord { owner, generation, is_takeover: true, ..record };
     claim_generation(id, &records, &claim)?;
+    info!(vm = %id, generation, "takeover claimed; fencing the former owner");
     if !spec.template {
         rbd_clients::fence(state, id, &disks.before_renaming(&spec), &former_owner)?;
     }

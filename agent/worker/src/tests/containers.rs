@@ -11,6 +11,7 @@ use peerage_vm::container::tar::{Entry, EntryKind, Extent, TarWriter};
 use serde_json::{Value, json};
 
 use super::fakes::host::{MIB, TestHost};
+use super::fakes::log;
 use super::fault_sweep::sweep;
 use crate::container::record::{Record, read_all};
 use crate::container::{Containers, Power};
@@ -92,6 +93,17 @@ fn creation_is_atomic() {
     let host = container_host();
     sweep(&host, &creation("web", "first"));
     assert_eq!(host.read_in_container("web", "data"), "image");
+}
+
+#[test]
+fn phases_of_a_creation_are_logged() {
+    let host = container_host();
+    let (id, lines) = log::capture(|| host.create_container("web"));
+
+    for phase in ["record stored", "creating the instance", "renaming the instance", "settled"] {
+        let mut own_lines = lines.iter().filter(|line| line.contains(id.as_str()));
+        assert!(own_lines.any(|line| line.contains(phase)), "{phase}: {lines:?}");
+    }
 }
 
 #[test]

@@ -15,6 +15,7 @@ use peerage_vm::backup::{ROOTFS_FILE, SavedContainer, SavedGuest};
 use peerage_vm::container::{ContainerSpec, Startability, plan_restore, setup};
 use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;
+use tracing::info;
 
 use crate::backup::backend::BackupSource;
 use crate::backup::remote::{read_input, receive_offer_text, unexpected_offer};
@@ -97,6 +98,7 @@ pub(super) fn restore(
     let current = original.as_ref().map(|(record, _lock)| &record.spec);
     let mut plan = plan_restore(&containers, &saved.spec, current, options)?;
     containers.fit_disk(&mut plan, saved.used_bytes, 0)?;
+    info!(container = %plan.spec.id, backup = %id.backup, mode = ?worker.run_mode(), "restore planned");
     let fill = |spec: &ContainerSpec| {
         let mut root = containers.stage_empty(spec)?;
         unpack(worker, id, stored, &root)?;

@@ -6,6 +6,7 @@ use peerage_guest::vm::{DiskRestore, RestoreOptions, VmChanges, VmDetails};
 use peerage_vm::hotplug::HotplugIntent;
 use peerage_vm::plan::{Fill, RestoreSource, plan_disk_restore};
 use peerage_vm::{Result, fail};
+use tracing::{info, warn};
 
 use crate::backup::contents::{Contents, DiskLocation};
 use crate::backup::remote::skip_disk;
@@ -61,6 +62,7 @@ pub(super) fn restore_disk(
         return Ok(details);
     }
 
+    info!(vm = %id, disk = request.name, "restoring a disk");
     for warning in &plan.warnings {
         worker.channel.warn(warning);
     }
@@ -80,7 +82,7 @@ pub(super) fn restore_disk(
         }
         let vm_name = &new.name;
         let plugged = hotplug::plug_until_stop(worker, &new, copy, host.capabilities.qemu_user);
-        match plugged.inspect_err(|error| tracing::warn!(vm = %id, %error, "cannot plug in the copy")) {
+        match plugged.inspect_err(|error| warn!(vm = %id, %error, "cannot plug in the copy")) {
             Ok(()) => worker.channel.report(format_args!(
                 "{name} is detached when the VM stops: to delete it, run `peerage guest set {vm_name} \
                  --remove-disk {name}`"

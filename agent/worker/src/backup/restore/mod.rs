@@ -22,7 +22,7 @@ use crate::new_guest::FinalState;
 use crate::operations::create::build;
 use crate::operations::remove::check_deletable;
 use crate::records::state_files::StateFiles;
-use crate::state::LockMode;
+use crate::state::{LockMode, Record};
 use crate::storage::space;
 use crate::transaction::Transaction;
 use crate::vm::{ExternalEdits, Vm, plan_details};
@@ -84,13 +84,7 @@ fn restore_with(
     // The verification can take long, and libvirt may restart meanwhile.
     worker.hypervisor.disconnect();
     let (Contents { mut spec, chains, mut firmware, excluded_disks }, location) = read_backup()?;
-    // A login that the original has revoked must not come back in a copy.
-    if let Some(original) =
-        worker.state.read(&id.uuid).ok().flatten().and_then(|record| record.spec)
-        && original.revokes_login_of(&spec)
-    {
-        spec.cloud_init = original.cloud_init;
-    }
+    drop_revoked_login(worker, &id.uuid, &mut spec);
 
     let current = locked_vm.as_ref().map(|(vm, _lock)| &vm.spec);
     // The old and the new volumes exist side by side, so the plan must avoid the old names.
@@ -136,6 +130,17 @@ fn restore_with(
         }
     }
     Ok(VmDetails { running: options.start, ..details })
+}
+
+/// Keeps a login that the original VM has revoked from coming back in a copy.
+fn drop_revoked_login(worker: &Worker, original_id: &VmId, saved: &mut VmSpec) {
+    match worker.state.read(original_id) {
+        Ok(Some(Record { spec: Some(original), .. })) if original.revokes_login_of(saved) => {
+            saved.cloud_init = original.cloud_init;
+        }
+        Ok(_) => {}
+        Err(error) => warn!(vm = %original_id, %error, "cannot read the original's record"),
+    }
 }
 
 /// Detaches the lost disks that a restore would keep attached, because the VM could not start with

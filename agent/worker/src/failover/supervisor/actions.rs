@@ -189,13 +189,16 @@ impl Supervisor<'_> {
             return Ok(());
         }
         let hypervisor = &self.worker.hypervisor;
-        match hypervisor.run_state(vm.id)? {
-            RunState::PausedByMigration => hypervisor.destroy(vm.id),
-            RunState::PausedByUser if lease.record.protection == Protection::Armed => {
-                hypervisor.destroy(vm.id)
-            }
-            _ => Ok(()),
+        let is_stale = match hypervisor.run_state(vm.id)? {
+            RunState::PausedByMigration => true,
+            RunState::PausedByUser => lease.record.protection == Protection::Armed,
+            _ => false,
+        };
+        if is_stale {
+            info!(vm = %vm.id, "killing the QEMU of a migration that has lost the VM");
+            hypervisor.destroy(vm.id)?;
         }
+        Ok(())
     }
 
     fn open(&self, vm: &Subject<'_>) -> Result<Lease> {

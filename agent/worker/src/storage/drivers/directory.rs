@@ -16,7 +16,7 @@ use serde_json::Value;
 use tracing::warn;
 
 use super::record_files::{RecordFiles, find_spec_copies};
-use crate::error::{AtPath as _, optional};
+use crate::error::{AtPath as _, OrLog as _, optional};
 use crate::image_tool::Layer;
 use crate::storage::chain::open_verified;
 use crate::storage::claims::DIR;
@@ -269,7 +269,7 @@ impl MarkerStore for MarkerFiles {
 fn disable_copy_on_write(empty: &File) {
     if is_on(empty, BTRFS_MAGIC) {
         // The disk also works without the flag, and `allows_direct_io` checks whether it is set.
-        let _ = ioctl_setflags(empty, IFlags::NOCOW);
+        ioctl_setflags(empty, IFlags::NOCOW).or_log("cannot turn copy-on-write off");
     }
 }
 

@@ -11,7 +11,7 @@ use rustix::fs::{OFlags, fchmod};
 use rustix::process::{getegid, geteuid};
 
 use super::{mount_table, open};
-use crate::error::AtPath as _;
+use crate::error::{AtPath as _, OrLog as _};
 use crate::storage_driver::DiskAccess;
 
 /// The permission bits of one class of users: the owner, the group, or the others.
@@ -57,9 +57,9 @@ pub(crate) fn give_to_qemu(file: &FileRef, qemu_user: QemuUser, access: DiskAcce
 pub(crate) fn make_image_private(image: &File, qemu_user: Option<QemuUser>) {
     // An SMB share has a fixed owner and mode. QEMU's access is checked when a VM gets the image.
     if let Some(qemu_user) = qemu_user {
-        let _ = fchown(image, Some(qemu_user.uid), None);
+        fchown(image, Some(qemu_user.uid), None).or_log("cannot set the image's owner");
     }
-    let _ = fchmod(image, IMAGE_MODE.into());
+    fchmod(image, IMAGE_MODE.into()).or_log("cannot set the image's mode");
 }
 
 /// Lets QEMU's user read a base or a CD image on a storage, and returns whether it then can.
