@@ -63,6 +63,20 @@ pub(crate) fn interrupted(error: VmError) -> VmError {
     VmErrorKind::Interrupted.error(error)
 }
 
+/// Returns the error of a cleanup that follows a commit.
+pub(crate) fn cleanup_failed(why: VmError) -> VmError {
+    VmErrorKind::Interrupted.error(format_args!(
+        "the change is made, but its cleanup has failed and will be retried: {why}"
+    ))
+}
+
+/// Returns the error of an operation that `cause` has ended, and whose undo has failed too.
+pub(crate) fn undo_failed(cause: &VmError, why: &VmError) -> VmError {
+    VmErrorKind::Interrupted.error(format_args!(
+        "{cause}; undoing the operation has failed too, and will be retried: {why}"
+    ))
+}
+
 /// Runs a program, and returns its output.
 pub(crate) fn run(argv: &[&str]) -> Result<String> {
     run_with(argv, "", &[]).map_err(|why| VmErrorKind::Failed.error(why))

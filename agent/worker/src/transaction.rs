@@ -44,7 +44,7 @@
 //! A recovery settles the record, as does the next operation that locks an existing VM. Until then,
 //! the hook refuses a start with a disk that would be deleted or zeroed.
 
-use peerage_guest::vm::{VmError, VmErrorKind, VmId};
+use peerage_guest::vm::{VmErrorKind, VmId};
 use peerage_vm::domain::Domain;
 use peerage_vm::host::capabilities::QemuUser;
 use peerage_vm::passthrough::{Inventory, NamedInventory};
@@ -55,7 +55,7 @@ use peerage_vm::storage::VolumeId;
 use peerage_vm::{Result, fail};
 use tracing::{info, warn};
 
-use crate::error::interrupted;
+use crate::error::{cleanup_failed, interrupted, undo_failed};
 use crate::hypervisor::parse_live_domain;
 use crate::ownership::local::LocalOwnership;
 use crate::passthrough::sysfs::read_addresses;
@@ -118,7 +118,8 @@ impl<'w> Transaction<'w> {
                      this host's system disk"
                 );
             }
-            self.roll_back(&cause)?;
+            info!(vm = %self.plan.spec.id, "rolling the transaction back");
+            settle(self.worker, &self.plan.spec.id).map_err(|why| undo_failed(&cause, &why))?;
             return Err(cause);
         }
 
@@ -168,25 +169,7 @@ impl<'w> Transaction<'w> {
 
     /// Deletes what only the old spec has, after the commit.
     fn roll_forward(&self) -> Result<()> {
-        if let Err(why) = settle(self.worker, &self.plan.spec.id) {
-            fail!(
-                Interrupted,
-                "the change is made, but its cleanup has failed and will be retried: {why}"
-            );
-        }
-        Ok(())
-    }
-
-    /// Restores the old spec, after `cause` has prevented the commit.
-    fn roll_back(&self, cause: &VmError) -> Result<()> {
-        info!(vm = %self.plan.spec.id, "rolling the transaction back");
-        if let Err(why) = settle(self.worker, &self.plan.spec.id) {
-            fail!(
-                Interrupted,
-                "{cause}; undoing the operation has failed too, and will be retried: {why}"
-            );
-        }
-        Ok(())
+        settle(self.worker, &self.plan.spec.id).map_err(cleanup_failed)
     }
 
     fn committed_record(&self) -> Record {

@@ -102,7 +102,8 @@ impl Vm {
         self.spec.disks.iter().filter(move |disk| !disk.is_detached || self.has_open(disk))
     }
 
-    fn has_open(&self, disk: &Disk) -> bool {
+    /// Returns whether the VM is running with this disk.
+    pub(crate) fn has_open(&self, disk: &Disk) -> bool {
         self.live.as_ref().is_some_and(|live| live.uses(disk))
     }
 

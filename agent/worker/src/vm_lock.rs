@@ -72,7 +72,7 @@ fn lacks_snapshots(worker: &Worker, id: &VmId) -> Result<bool> {
 /// Finishes or undoes whatever was interrupted on a VM. The caller holds the VM's lock.
 pub(crate) fn finish_interrupted(worker: &Worker, id: &VmId) -> Result<()> {
     info!(vm = %id, "finishing interrupted work");
-    if let Some(spec) = worker.state.read(id)?.and_then(|record| record.spec) {
+    if let Some(spec) = worker.state.read_spec(id)? {
         lease::require(&worker.state, &spec)?;
     }
     settle(worker, id)?;

@@ -2,6 +2,7 @@
 //! directory, and the interfaces through which an operation changes the host.
 
 use std::sync::Arc;
+use std::thread;
 use std::time::UNIX_EPOCH;
 
 use peerage_guest::vm::{ByteSize, VmContext};
@@ -53,6 +54,12 @@ impl Worker {
     pub(crate) fn max_disk(&self) -> ByteSize {
         self.policy.vms.max_disk.unwrap_or(DISK_MAX)
     }
+}
+
+/// Runs `work` on a thread of its own, which it can confine without affecting the caller.
+pub(crate) fn on_own_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    let joined = thread::scope(|scope| scope.spawn(work).join());
+    joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// Returns the time, in milliseconds since the Unix epoch.

@@ -111,7 +111,7 @@ impl GuestBackend for VmBackend {
     }
 
     fn is_removed(&self, worker: &Worker, id: &VmId) -> Result<bool> {
-        Ok(worker.state.read(id)?.is_none_or(|record| record.spec.is_none()))
+        Ok(worker.state.read_spec(id)?.is_none())
     }
 
     fn wake(&self, _: &Worker) -> Result<()> {

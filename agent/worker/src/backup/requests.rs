@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use peerage_guest::vm::{BackupRef, BackupReport, BackupRequest, VmId, VmOutcome};
 use peerage_vm::backup::{Catalog, Manifest};
-use peerage_vm::spec::FileRef;
 use peerage_vm::{Result, fail};
 use tracing::warn;
 
@@ -63,8 +62,14 @@ fn list(worker: &Worker, storage: &str, vm: Option<&str>) -> Result<BackupReport
     let root = root_dir(worker, storage)?;
     let started_at = Instant::now();
 
-    let selection = select_vms(&root, vm)?;
-    let ids = &selection.ids;
+    // Each directory is named after a UUID. To find a name, all of them have to be read.
+    let (ids, name_filter) = match vm.and_then(|vm| vm.to_ascii_lowercase().parse::<VmId>().ok()) {
+        Some(id) => (vec![id], None),
+        None => {
+            let entries = files::list(&root.dir, &root.file)?;
+            (entries.iter().filter_map(|entry| entry.parse().ok()).collect(), vm)
+        }
+    };
 
     let mut report = BackupReport::default();
     for (position, id) in ids.iter().enumerate() {
@@ -75,7 +80,7 @@ fn list(worker: &Worker, storage: &str, vm: Option<&str>) -> Result<BackupReport
             return Ok(BackupReport { is_partial: true, ..report });
         }
         let repository = Repository::new(worker, storage, id)?;
-        match filtered_catalog(&repository, selection.name_filter) {
+        match filtered_catalog(&repository, name_filter) {
             Ok(catalog) => report.backups.extend(catalog.to_api(storage, id)),
             // Among several VMs, one with an unreadable directory must not hide the others.
             Err(why) if ids.len() == 1 => return Err(why),
@@ -86,25 +91,6 @@ fn list(worker: &Worker, storage: &str, vm: Option<&str>) -> Result<BackupReport
         }
     }
     Ok(report)
-}
-
-/// The VMs whose backups are to be listed.
-struct Selection<'a> {
-    ids: Vec<VmId>,
-    name_filter: Option<&'a str>,
-}
-
-/// Selects directories in `root`, which are named after the UUIDs of their VMs. Unless `vm` is a
-/// UUID, all of them have to be read.
-fn select_vms<'a>(root: &FileRef, vm: Option<&'a str>) -> Result<Selection<'a>> {
-    if let Some(vm) = vm
-        && let Ok(id) = vm.to_ascii_lowercase().parse::<VmId>()
-    {
-        return Ok(Selection { ids: vec![id], name_filter: None });
-    }
-    let entries = files::list(&root.dir, &root.file)?;
-    let ids: Vec<VmId> = entries.iter().filter_map(|entry| entry.parse().ok()).collect();
-    Ok(Selection { ids, name_filter: vm })
 }
 
 /// Returns a VM's catalog, or an empty catalog if the VM's name does not match `name_filter`. The

@@ -69,11 +69,8 @@ impl StorageThread {
         check: impl Fn() -> Result<()>,
         task: impl FnOnce(&mut Repository) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let may_continue = || -> Result<()> {
-            self.channel.check_cancelled()?;
-            check()
-        };
-        self.run_and_watch(self.stall_timeout, &may_continue, task)
+        let limit = self.stall_timeout;
+        self.run_and_watch(limit, &|| self.channel.check_cancelled().and_then(|()| check()), task)
     }
 
     /// Runs a task even after a cancellation, once the previous task has stopped.

@@ -117,6 +117,12 @@ impl Channel {
         self.print(warning_line(&warning.to_string()));
     }
 
+    pub(crate) fn warn_all(&self, warnings: &[String]) {
+        for warning in warnings {
+            self.warn(warning);
+        }
+    }
+
     /// Warns of an error that does not end the operation. The log names the guest, because a
     /// recovery works on many.
     pub(crate) fn warn_of_error(&self, vm: &VmId, error: &VmError) {

@@ -22,35 +22,7 @@ impl Containers<'_> {
         }
         let mut plan = plan_change(self, &old, changes)?;
         let is_running = !instance.is_stopped();
-        if !old.has_own_ids() && plan.spec.has_own_ids() {
-            self.fit_ids(
-                &mut plan.spec,
-                &self.open_root(&old.root.location, &old.instance_name())?,
-            )?;
-        }
-        let moves = plan.spec.root.location != old.root.location;
-        let would_damage_acls = is_running
-            && changes_ids(&old, &plan.spec)
-            && self
-                .open_root(&old.root.location, &old.instance_name())?
-                .is_shifted_with_long_acl()?;
-        if is_running && (moves || plan.spec.template || would_damage_acls) {
-            fail!(Refused, "{} is running: stop it first", old.name);
-        }
-        let is_thick = matches!(old.root.location, Location::Lvm { pool: None, .. });
-        if is_thick && !moves && plan.spec.root.size > old.root.size && !record.snapshots.is_empty()
-        {
-            fail!(
-                Refused,
-                "LVM cannot enlarge a volume that has snapshots: remove those of {} first",
-                old.name
-            );
-        }
-        if moves {
-            self.fit_disk(&mut plan, self.used_bytes(&old)?, record.snapshots.len())?;
-        }
-        self.check_name_is_free(&plan.spec)?;
-        self.check_macs_are_free(&plan.spec)?;
+        self.fit_and_check(&record, &mut plan, is_running)?;
 
         // Only the first change of a run knows the container as it was started.
         let started = instance.last_used_at;
@@ -64,15 +36,46 @@ impl Containers<'_> {
             return Ok(VmDetails { running: is_running, pending, ..self.plan_details(&plan)? });
         }
 
+        // A move is a transaction of its own, before that of the other changes.
         let Plan { mut spec, warnings } = plan;
-        self.warn_of(&warnings);
-        if moves {
+        self.worker.channel.warn_all(&warnings);
+        if spec.root.location != old.root.location {
             self.move_disk(&mut record, spec.root.clone())?;
             spec.root = record.spec.root.clone();
             spec.has_high_ids |= record.spec.has_high_ids;
         }
         self.transact(&mut record, Work::prepare(), |record| self.commit_change(record, spec))?;
         self.details(&self.load(id)?)
+    }
+
+    /// Fits the planned IDs and disk to the container's files, and checks that the change is possible.
+    fn fit_and_check(&self, record: &Record, plan: &mut Plan, is_running: bool) -> Result<()> {
+        let old = &record.spec;
+        if !old.has_own_ids() && plan.spec.has_own_ids() {
+            self.fit_ids(&mut plan.spec, &self.open_own_root(old)?)?;
+        }
+
+        let is_move = plan.spec.root.location != old.root.location;
+        let would_damage_acls = is_running
+            && changes_ids(old, &plan.spec)
+            && self.open_own_root(old)?.is_shifted_with_long_acl()?;
+        if is_running && (is_move || plan.spec.template || would_damage_acls) {
+            fail!(Refused, "{} is running: stop it first", old.name);
+        }
+
+        let is_thick = matches!(old.root.location, Location::Lvm { pool: None, .. });
+        let grows = plan.spec.root.size > old.root.size;
+        if is_move {
+            self.fit_disk(plan, self.used_bytes(old)?, record.snapshots.len())?;
+        } else if is_thick && grows && !record.snapshots.is_empty() {
+            fail!(
+                Refused,
+                "LVM cannot enlarge a volume that has snapshots: remove those of {} first",
+                old.name
+            );
+        }
+        self.check_name_is_free(&plan.spec)?;
+        self.check_macs_are_free(&plan.spec)
     }
 
     fn commit_change(&self, record: &mut Record, spec: ContainerSpec) -> Result<()> {
@@ -85,8 +88,8 @@ impl Containers<'_> {
         let _lock = lock_names(self.worker)?;
         self.check_name_is_free(&spec)?;
         let old = std::mem::replace(&mut record.spec, spec);
-        let work =
-            setup::changes_files(&old, &record.spec).then(|| Work::WriteSettings(old.into()));
+        let changes_files = setup::changes_files(&old, &record.spec);
+        let work = if changes_files { Some(Work::WriteSettings(old.into())) } else { None };
         record.store(&self.worker.state, work)
     }
 

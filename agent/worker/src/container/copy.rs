@@ -29,8 +29,9 @@ impl Containers<'_> {
         if instance.is_stopped() || instance.is_frozen() {
             return Ok(false);
         }
-        record
-            .store(&self.worker.state, Some(Work::Prepare { is_frozen: true, boot: boot_id() }))?;
+        // The record comes first, so that a recovery thaws the container after a crash.
+        let work = Work::Prepare { is_frozen: true, boot: boot_id() };
+        record.store(&self.worker.state, Some(work))?;
         self.engine.power(&name, Power::Freeze)?;
         Ok(true)
     }
@@ -44,9 +45,9 @@ impl Containers<'_> {
         spec: &ContainerSpec,
     ) -> Result<Root> {
         let target = self.create_empty(name, spec)?;
-        let is_frozen = self.hold_still(record)?;
+        let has_frozen = self.hold_still(record)?;
         self.copy_files(&record.spec, &target)?;
-        if is_frozen {
+        if has_frozen {
             self.engine.power(&record.spec.instance_name(), Power::Thaw)?;
             record.store(&self.worker.state, Some(Work::prepare()))?;
         }
@@ -55,7 +56,7 @@ impl Containers<'_> {
 
     /// Copies the files of a container that does not run.
     pub(super) fn copy_files(&self, source: &ContainerSpec, target: &Root) -> Result<()> {
-        let source = self.open_root(&source.root.location, &source.instance_name())?;
+        let source = self.open_own_root(source)?;
         let channel = &self.worker.channel;
         let (reader, writer) = io::pipe().at(NAME)?;
         thread::scope(|scope| {

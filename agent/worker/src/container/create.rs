@@ -37,7 +37,7 @@ impl Containers<'_> {
             let mut root = self.stage_empty(spec)?;
             worker.channel.report(format_args!("unpacking {image}"));
             image::unpack(worker, image.as_str(), file, &root)?;
-            self.warn_of(&setup::set_up_new(&mut root, spec, &entropy())?);
+            worker.channel.warn_all(&setup::set_up_new(&mut root, spec, &entropy())?);
             Ok(root)
         })
     }
@@ -48,14 +48,16 @@ impl Containers<'_> {
         name: &VmName,
         options: &CloneOptions,
     ) -> Result<VmDetails> {
-        // A source that is held still gets that into its record.
+        // Without copy-on-write, the source must be held still during the copy. That writes its
+        // record, which needs the exclusive lock. It would also discard edits that were made in the
+        // engine, so the engine copies an edited source by itself.
         let unlocked = self.load(id)?.spec;
-        // That would also discard the edits that were made in the engine.
-        let is_held = !unlocked.template
+        let holds_still = !unlocked.template
             && !unlocked.root.location.is_copy_on_write()
             && self.check_unedited(&unlocked).is_ok();
-        let mode = if is_held { LockMode::Exclusive } else { LockMode::Shared };
+        let mode = if holds_still { LockMode::Exclusive } else { LockMode::Shared };
         let (mut record, _lock) = self.lock(id, mode)?;
+
         let source = &record.spec.clone();
         let mut plan = plan_clone(self, source, name, options)?;
         let location = &source.root.location;
@@ -71,7 +73,7 @@ impl Containers<'_> {
 
         self.build(plan, FinalState::started_if(options.start), |spec| {
             let staging = staging_name(&spec.id);
-            let mut root = if is_held {
+            let mut root = if holds_still {
                 self.transact(&mut record, Work::prepare(), |record| {
                     self.copy_held_still(record, &staging, spec)
                 })?
@@ -82,7 +84,12 @@ impl Containers<'_> {
             } else {
                 self.copy_instance(&source.instance_name(), &staging, spec, kind)?
             };
-            self.warn_of(&setup::set_up_clone(&mut root, source, spec, &entropy())?);
+            self.worker.channel.warn_all(&setup::set_up_clone(
+                &mut root,
+                source,
+                spec,
+                &entropy(),
+            )?);
             Ok(root)
         })
     }

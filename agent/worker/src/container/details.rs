@@ -54,9 +54,10 @@ impl Containers<'_> {
         let spec = &record.spec;
         let mut details = self.plan_details(&Plan { spec: spec.clone(), warnings: Vec::new() })?;
         let Some(instance) = self.engine.instance(&spec.instance_name())? else {
-            details
-                .warnings
-                .extend(self.engine.require(&spec.instance_name()).err().map(|why| why.message));
+            // `require` has the message for a missing instance.
+            if let Err(why) = self.engine.require(&spec.instance_name()) {
+                details.warnings.push(why.message);
+            }
             return Ok(details);
         };
 
@@ -67,6 +68,7 @@ impl Containers<'_> {
         if let Some(container) = &mut details.container {
             container.root_uid = Some(instance.id_map("volatile.idmap.next")?.root_user());
         }
+
         // Work and migrations change the configuration themselves.
         let is_at_rest = record.work.is_none()
             && migration_journal::find_lock(&self.worker.state, &spec.id)?.is_none();
@@ -79,6 +81,8 @@ impl Containers<'_> {
         for warning in GuestPorts::default().check_container(spec) {
             details.warnings.push(format!("{}: {}", warning.message, warning.remedy));
         }
+
+        // A container keeps what root has forbidden since it got it.
         if spec.nesting
             && let Err(why) = self.check_nesting()
         {

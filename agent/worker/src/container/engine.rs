@@ -127,8 +127,7 @@ impl Engine {
 
     /// Waits for the operation at this path, and returns its result.
     pub(super) fn finish(&self, path: &str) -> Result<()> {
-        let id = path.split('?').next().unwrap_or(path).rsplit('/').next().unwrap_or(path);
-        match self.wait(id)? {
+        match self.wait(last_segment(path))? {
             Some(operation) if operation.status_code == SUCCESS => Ok(()),
             Some(operation) => Err(failed(&operation.err)),
             None => fail!(Failed, "Incus or LXD was restarted during the operation"),
@@ -169,7 +168,7 @@ impl Engine {
 
     /// Reads an instance, or with `INSTANCE/SNAPSHOT` a snapshot.
     pub(crate) fn instance(&self, name: &str) -> Result<Option<Instance>> {
-        self.get(&instance_path(&name.replace('/', "/snapshots/"), ""))
+        self.get(&instance_or_snapshot_path(name))
     }
 
     /// Like [`instance`](Self::instance), for one that must exist.
@@ -234,7 +233,7 @@ impl Engine {
             return Ok(());
         }
         info!(instance = name, "deleting the instance or the snapshot");
-        self.run("DELETE", &instance_path(&name.replace('/', "/snapshots/"), ""), &Value::Null)
+        self.run("DELETE", &instance_or_snapshot_path(name), &Value::Null)
     }
 
     pub(crate) fn power(&self, name: &str, power: Power) -> Result<()> {
@@ -252,9 +251,7 @@ impl Engine {
     /// Returns the names of an instance's snapshots, the oldest first.
     pub(crate) fn snapshots(&self, name: &str) -> Result<Vec<String>> {
         let paths: Vec<String> = self.get(&instance_path(name, "/snapshots"))?.unwrap_or_default();
-        let last_name =
-            |path: &String| Some(path.split('?').next()?.rsplit('/').next()?.to_owned());
-        Ok(paths.iter().filter_map(last_name).collect())
+        Ok(paths.iter().map(|path| last_segment(path).to_owned()).collect())
     }
 
     pub(crate) fn take_snapshot(&self, name: &str, snapshot: &str) -> Result<()> {
@@ -285,6 +282,16 @@ impl Engine {
         }
         Ok((stream, head))
     }
+}
+
+/// Returns the name at the end of a URL's path, without the query.
+fn last_segment(url: &str) -> &str {
+    let path = url.split('?').next().unwrap_or(url);
+    path.rsplit('/').next().unwrap_or(path)
+}
+
+fn instance_or_snapshot_path(name: &str) -> String {
+    instance_path(&name.replace('/', "/snapshots/"), "")
 }
 
 pub(super) fn instance_path(name: &str, suffix: &str) -> String {

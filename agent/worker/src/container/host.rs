@@ -94,8 +94,9 @@ impl ContainerHost for Containers<'_> {
     fn check_directory(&self, path: &str) -> Result<()> {
         let node = &self.worker.context.node;
         let listed = self.worker.policy.containers.iter().flat_map(|allowed| &allowed.directories);
-        let mut parents = listed.map(Path::new).filter(|dir| Path::new(path).starts_with(dir));
-        let Some(parent) = parents.next().filter(|_| !path.contains(',')) else {
+        let parent = listed.map(Path::new).find(|dir| Path::new(path).starts_with(dir));
+        // The engine separates the allowed paths by commas.
+        let Some(parent) = parent.filter(|_| !path.contains(',')) else {
             fail!(
                 NotAllowed,
                 "{node} does not allow containers to see {path}: as root, add it to `directories` \

@@ -5,15 +5,15 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::os::unix::fs::FileExt as _;
+use std::process;
 use std::time::Duration;
-use std::{process, thread};
 
 use landlock::{
     ABI, Access as _, AccessFs, PathBeneath, Ruleset, RulesetAttr as _, RulesetCreatedAttr as _,
     RulesetError, path_beneath_rules,
 };
 use peerage_base::process::Runner;
-use peerage_guest::vm::{VmErrorKind, printable};
+use peerage_guest::vm::printable;
 use peerage_vm::container::tar::TarReader;
 use peerage_vm::image::content::{Packing, SQUASHFS_MAGIC};
 use peerage_vm::{Result, fail};
@@ -24,7 +24,7 @@ use crate::channel::ProgressReader;
 use crate::error::{AtPath as _, damaged};
 use crate::storage::decoders::decompress;
 use crate::storage::qemu_img::SYSTEM_PATHS;
-use crate::worker::Worker;
+use crate::worker::{Worker, on_own_thread};
 
 /// How much of a file [`extension_of`] needs. A block of bzip2 has up to 900 kB.
 pub(crate) const HEAD_BYTES: usize = 1 << 20;
@@ -104,16 +104,15 @@ fn unsquash(name: &str, file: &File, root: &Root) -> Result<()> {
     command.arg(format!("/proc/self/fd/{}", image.as_raw_fd()));
 
     // Landlock binds a thread and the processes that it starts.
-    let run = || -> Result<_> {
-        let failed = |why: &dyn std::fmt::Display| {
-            VmErrorKind::Failed.error(format_args!("unsquashfs cannot unpack {name}: {why}"))
-        };
-        confine(file, root).map_err(|why| failed(&why))?;
-        let runner = Runner::new(command.into(), UNSQUASHFS_TIMEOUT);
-        runner.capture_blocking(OUTPUT_BYTES_MAX).map_err(|why| failed(&why))
-    };
-    let output = thread::scope(|scope| scope.spawn(run).join())
-        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+    let output = on_own_thread(|| {
+        if let Err(why) = confine(file, root) {
+            fail!(Failed, "unsquashfs cannot unpack {name}: {why}");
+        }
+        match Runner::new(command.into(), UNSQUASHFS_TIMEOUT).capture_blocking(OUTPUT_BYTES_MAX) {
+            Ok(output) => Ok(output),
+            Err(why) => fail!(Failed, "unsquashfs cannot unpack {name}: {why}"),
+        }
+    })?;
     if !output.status.success() {
         let why = printable(String::from_utf8_lossy(&output.stderr).trim());
         fail!(Failed, "unsquashfs cannot unpack {name}: {why}");

@@ -57,6 +57,7 @@ impl Containers<'_> {
     pub(super) fn restrict_project(&self) -> Result<()> {
         let state = &self.worker.state;
         let _lock = state.lock(PROJECT_LOCK, LockMode::Exclusive, LOCK_TIMEOUT)?;
+        // A rollback in progress needs the relaxed restrictions, and tightens them at its end.
         if state.lock(ROLLBACK_LOCK, LockMode::Exclusive, Duration::ZERO).is_err() {
             return Ok(());
         }
@@ -76,10 +77,9 @@ impl Containers<'_> {
         for mount in specs.iter().flat_map(|spec| &spec.mounts) {
             // The engine refuses links only below an allowed path. So a directory that root no
             // longer lists stays, and is not narrowed to a path at which a container can put one.
-            let is_parent =
-                |path: &&str| !path.is_empty() && Path::new(&mount.source).starts_with(path);
-            let parent = paths.split(',').find(is_parent).unwrap_or(&mount.source);
-            directories.insert(parent.to_owned());
+            let source = Path::new(&mount.source);
+            let parent = paths.split(',').find(|path| !path.is_empty() && source.starts_with(path));
+            directories.insert(parent.unwrap_or(&mount.source).to_owned());
         }
         Ok(project_config(allows_nesting, &directories))
     }
@@ -128,11 +128,9 @@ impl Containers<'_> {
     fn find_pool(&self, location: &Location) -> Result<Option<String>> {
         let pools = self.pools()?;
         let source = location.source();
-        let Some(pool) = pools.into_iter().find(|pool| {
-            pool.name.starts_with(PROJECT) && pool.config.get("source") == Some(&source)
-        }) else {
-            return Ok(None);
-        };
+        let mut own_pools = pools.into_iter().filter(|pool| pool.name.starts_with(PROJECT));
+        let found = own_pools.find(|pool| pool.config.get("source") == Some(&source));
+        let Some(pool) = found else { return Ok(None) };
 
         if let Location::Lvm { group, pool: thin_pool } = location
             && pool.config.get("lvm.thinpool_name") != thin_pool.as_ref()

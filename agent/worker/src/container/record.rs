@@ -103,6 +103,10 @@ impl Record {
         state.read_json(id, CONTAINER_EXTENSION)
     }
 
+    pub(super) fn snapshot(&self, name: &str) -> Option<&SavedSnapshot> {
+        self.snapshots.iter().find(|saved| saved.name.as_str() == name)
+    }
+
     /// Stores it with `work`.
     pub(crate) fn store(&mut self, state: &StateDir, work: Option<Work>) -> Result<()> {
         self.work = work;
@@ -192,9 +196,8 @@ impl Containers<'_> {
     /// Checks that no other container of this host has the name of `spec`.
     pub(super) fn check_name_is_free(&self, spec: &ContainerSpec) -> Result<()> {
         let name = &spec.name;
-        let is_namesake =
-            |other: &ContainerSpec| other.id != spec.id && other.name.eq_ignore_ascii_case(name);
-        if self.all_specs()?.iter().any(is_namesake) {
+        let specs = self.all_specs()?;
+        if specs.iter().any(|other| other.id != spec.id && other.name.eq_ignore_ascii_case(name)) {
             let node = &self.worker.context.node;
             fail_at!(
                 "name",

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use peerage_vm::Result;
-use peerage_vm::container::{IdMap, Location};
+use peerage_vm::container::{ContainerSpec, IdMap, Location};
 use rustix::fs::{Mode, OFlags, Stat, mkdirat, open, openat, stat};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
@@ -44,6 +44,11 @@ impl Root {
 }
 
 impl Containers<'_> {
+    /// Opens the files of a container's own instance.
+    pub(crate) fn open_own_root(&self, spec: &ContainerSpec) -> Result<Root> {
+        self.open_root(&spec.root.location, &spec.instance_name())
+    }
+
     /// Opens the files of an instance. In a directory, `name` can also be `INSTANCE/SNAPSHOT`.
     pub(crate) fn open_root(&self, location: &Location, name: &str) -> Result<Root> {
         let instance = self.engine.require(name)?;
@@ -81,8 +86,8 @@ impl Containers<'_> {
     /// first, with the signal that the engine sends it before a start.
     pub(super) fn rename(&self, location: &Location, name: &str, new_name: &str) -> Result<()> {
         if location.dir().is_none() {
-            let rootfs =
-                format!("{}/{ROOTFS}", self.mount_point(&self.engine.require(name)?, name)?);
+            let mount_point = self.mount_point(&self.engine.require(name)?, name)?;
+            let rootfs = format!("{mount_point}/{ROOTFS}");
             let deadline = Instant::now() + UNMOUNT_TIMEOUT;
             while let Ok(status) = stat(&rootfs)
                 && Instant::now() < deadline

@@ -11,6 +11,7 @@ use tracing::{info, warn};
 
 use super::record::{Record, Work, instance_name, staging_name, temporary_name};
 use super::{Containers, Power};
+use crate::error::undo_failed;
 use crate::state::migration_journal::boot_id;
 use crate::state::{LockMode, migration_journal};
 use crate::worker::Worker;
@@ -59,19 +60,18 @@ impl Containers<'_> {
             warn!(container = %id, %error, "transaction failed");
         }
         let settled = self.settle(&id);
-        let has_work_left = !matches!(
-            Record::read(&self.worker.state, &id),
-            Ok(None | Some(Record { work: None, .. }))
-        );
         match (result, settled) {
             (result, Ok(())) => result,
-            (Ok(_), Err(why)) if has_work_left => Err(VmErrorKind::Interrupted.error(why)),
+            (Ok(_), Err(why)) if self.may_have_work(&id) => {
+                Err(VmErrorKind::Interrupted.error(why))
+            }
             (Ok(_), Err(why)) => Err(why),
-            (Err(cause), Err(why)) => fail!(
-                Interrupted,
-                "{cause}; undoing the operation has failed too, and will be retried: {why}"
-            ),
+            (Err(cause), Err(why)) => Err(undo_failed(&cause, &why)),
         }
+    }
+
+    fn may_have_work(&self, id: &VmId) -> bool {
+        !matches!(Record::read(&self.worker.state, id), Ok(None | Some(Record { work: None, .. })))
     }
 
     /// Ends the work in a container's record. The caller holds the container's lock.
@@ -154,11 +154,11 @@ impl Containers<'_> {
         self.engine.delete(&temporary_name(id))
     }
 
-    /// If the files cannot be written, as on a full disk, the record returns to the old settings,
-    /// so that the container can still be changed.
+    /// Writes the changed settings into the container's files. If that fails, as on a full disk, the
+    /// record returns to the old settings, so that the container can still be changed.
     fn write_settings(&self, mut record: Record, old: &ContainerSpec) -> Result<()> {
         let spec = &record.spec;
-        let mut root = self.open_root(&spec.root.location, &spec.instance_name())?;
+        let mut root = self.open_own_root(spec)?;
         let written = setup::apply(&mut root, Some(old), spec);
         if let Err(error) = &written {
             warn!(container = %spec.id, %error, "cannot write the settings");
@@ -171,11 +171,26 @@ impl Containers<'_> {
         }
         drop(root);
         record.store(&self.worker.state, None)?;
-        self.warn_of(&written?);
+        self.worker.channel.warn_all(&written?);
         Ok(())
     }
 
-    /// If the engine refuses, the work ends too, so that the container can still be used.
+    /// Writes the login of `spec` over the one in the restored files, and syncs those.
+    fn keep_current_login(
+        &self,
+        record: &Record,
+        snapshot: &str,
+        spec: &ContainerSpec,
+    ) -> Result<()> {
+        let mut root = self.open_own_root(spec)?;
+        if let Some(saved) = record.snapshot(snapshot) {
+            setup::keep_login(&mut root, &saved.spec, spec)?;
+        }
+        root.sync()
+    }
+
+    /// Rolls back to a snapshot. If the engine refuses, the work ends too, so that the container
+    /// can still be used.
     fn restore_snapshot(
         &self,
         record: &mut Record,
@@ -192,19 +207,12 @@ impl Containers<'_> {
         self.configure(&record.spec.detached(), Startability::Locked)?;
         drop(relaxation);
 
-        let restored = restored.and_then(|()| {
-            let mut root = self.open_root(&spec.root.location, &name)?;
-            if let Some(saved) =
-                record.snapshots.iter().find(|saved| saved.name.as_str() == snapshot)
-            {
-                setup::keep_login(&mut root, &saved.spec, &spec)?;
-            }
-            root.sync()
-        });
+        let restored = restored.and_then(|()| self.keep_current_login(record, &snapshot, &spec));
         if restored.is_ok() {
             record.spec = spec;
             record.current_snapshot = Some(snapshot);
         }
+
         // Once it can start, a recovery must not roll it back again.
         record.store(&self.worker.state, Some(Work::prepare()))?;
         self.restrict_project()?;
@@ -266,11 +274,5 @@ impl Containers<'_> {
             self.engine.power(&name, Power::Start)?;
         }
         Ok(())
-    }
-
-    pub(crate) fn warn_of(&self, warnings: &[String]) {
-        for warning in warnings {
-            self.worker.channel.warn(warning);
-        }
     }
 }

@@ -13,7 +13,7 @@ use crate::worker::now_ms;
 
 impl Containers<'_> {
     pub(crate) fn list_snapshots(&self, record: &Record) -> Result<SnapshotList> {
-        let in_engine = self.engine.snapshots(&record.spec.instance_name())?;
+        let engine_snapshots = self.engine.snapshots(&record.spec.instance_name())?;
         let mut list = SnapshotList {
             current: record.current_snapshot.clone(),
             memory_unavailable: Some("the snapshot of a container has no memory".to_owned()),
@@ -21,7 +21,7 @@ impl Containers<'_> {
         };
         for saved in &record.snapshots {
             let name = saved.name.to_string();
-            let is_lost = !in_engine.contains(&name);
+            let is_lost = !engine_snapshots.contains(&name);
             list.snapshots.push(Snapshot {
                 name,
                 parent: saved.parent.clone(),
@@ -31,21 +31,22 @@ impl Containers<'_> {
                 problem: is_lost.then(|| "it was deleted in Incus or LXD: remove it".to_owned()),
             });
         }
-        for (position, name) in in_engine.iter().enumerate() {
+
+        for (position, name) in engine_snapshots.iter().enumerate() {
             if list.find(name).is_none() && record.work.is_none() {
                 let problem = "it was taken in Incus or LXD: use or remove it there".to_owned();
-                let name = printable(name);
                 list.snapshots.push(Snapshot {
-                    name,
+                    name: printable(name),
                     problem: Some(problem),
                     ..Snapshot::default()
                 });
             }
-            let later = &in_engine[position + 1..];
+            let later = &engine_snapshots[position + 1..];
             if matches!(record.spec.root.location, Location::Zfs(_)) && !later.is_empty() {
                 list.destroyed_by_rollback.insert(name.clone(), later.to_vec());
             }
         }
+
         if list.snapshots.len() >= SNAPSHOTS_MAX {
             list.unavailable =
                 Some(format!("the container has {SNAPSHOTS_MAX} snapshots: remove one first"));
@@ -94,11 +95,12 @@ impl Containers<'_> {
             ));
         }
 
+        // The deletion is recorded in advance, so that a crash leaves no partial snapshot.
         self.transact(record, Work::DeleteSnapshots(vec![name.to_string()]), |record| {
             self.engine.take_snapshot(&spec.instance_name(), name.as_str())?;
             // The engine does not sync the files that it has copied.
             if spec.root.location.dir().is_some() {
-                self.open_root(&spec.root.location, &spec.instance_name())?.sync()?;
+                self.open_own_root(&spec)?.sync()?;
             }
             record.snapshots.push(SavedSnapshot {
                 name: name.clone(),
@@ -137,6 +139,7 @@ impl Containers<'_> {
             let Some(position) = position else {
                 fail!(Refused, "the snapshot {name} was taken in Incus or LXD: remove it there");
             };
+            // Whatever descends from the snapshot now descends from its parent.
             let parent = record.snapshots.remove(position).parent;
             let references = record.snapshots.iter_mut().map(|saved| &mut saved.parent);
             for reference in references.chain([&mut record.current_snapshot]) {
@@ -156,7 +159,7 @@ impl Containers<'_> {
         name: &str,
         accepted: &[String],
     ) -> Result<VmDetails> {
-        let Some(saved) = record.snapshots.iter().find(|saved| saved.name.as_str() == name) else {
+        let Some(saved) = record.snapshot(name) else {
             fail!(Refused, "the snapshot {name} was taken in Incus or LXD: remove it there");
         };
         let plan = plan_rollback(self, &record.spec, &saved.spec)?;
@@ -173,7 +176,7 @@ impl Containers<'_> {
             return self.plan_details(&plan);
         }
 
-        self.warn_of(&plan.warnings);
+        self.worker.channel.warn_all(&plan.warnings);
         if !destroyed.is_empty() {
             self.delete_snapshots(&mut record, &destroyed)?;
         }

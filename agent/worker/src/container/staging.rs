@@ -45,7 +45,7 @@ impl Containers<'_> {
         if self.worker.context.is_dry_run {
             return Ok(planned);
         }
-        self.warn_of(&planned.warnings);
+        self.worker.channel.warn_all(&planned.warnings);
 
         let mut record = Record::new(plan.spec);
         let _lock = self.lock_new(&record.spec.id)?;
@@ -78,7 +78,9 @@ impl Containers<'_> {
         self.fit_ids(&mut record.spec, &root)?;
         if record.spec.root.location.image_dir().is_some() {
             let used_bytes = root.used_bytes(&self.worker.channel, Duration::MAX)?;
-            self.warn_of(self.enlarge(&mut record.spec.root, used_bytes)?.as_slice());
+            self.worker
+                .channel
+                .warn_all(self.enlarge(&mut record.spec.root, used_bytes)?.as_slice());
         }
         root.sync()?;
         drop(root);

@@ -16,7 +16,7 @@ const MEASURE_TIME_MAX: Duration = Duration::from_secs(4);
 impl Containers<'_> {
     /// Returns the space that a container's files take. A dry run may get too low a number.
     pub(crate) fn used_bytes(&self, spec: &ContainerSpec) -> Result<u64> {
-        let root = self.open_root(&spec.root.location, &spec.instance_name())?;
+        let root = self.open_own_root(spec)?;
         let limit = if self.worker.context.is_dry_run { MEASURE_TIME_MAX } else { Duration::MAX };
         root.used_bytes(&self.worker.channel, limit)
     }

@@ -111,11 +111,7 @@ impl<'a> Export<'a> {
         spec: &'a VmSpec,
         base_bitmap: Option<&'a str>,
     ) -> Result<Self> {
-        let _lock = worker.state.lock(
-            format_args!("{}.{EXPORT}", spec.id),
-            LockMode::Exclusive,
-            LOCK_TIMEOUT,
-        )?;
+        let _lock = lock_export(worker, &spec.id, LOCK_TIMEOUT)?;
 
         let mut transient = BTreeSet::new();
         for disk in spec.disks.iter().filter(|disk| editor.is_open(disk)) {
@@ -137,6 +133,7 @@ impl<'a> Export<'a> {
     /// Captures the disks as they are now, and returns how consistent that state is. A bitmap with
     /// the name `new_bitmap` tracks all later writes, for the next incremental backup.
     pub(crate) fn begin(&self, new_bitmap: Option<&str>, freeze: Freeze) -> Result<Consistency> {
+        info!(vm = %self.spec.id, "export begun");
         let journal = &self.journal;
         for dir in [&journal.qemu_sockets, &journal.own_sockets, &journal.scratch] {
             DirBuilder::new().mode(0o711).create(dir).at(dir)?;
@@ -202,12 +199,14 @@ impl<'a> Export<'a> {
         };
         let job_xml = job.to_xml();
         let checkpoint = self.checkpoint(new_bitmap, open_disks);
-        let begin_job =
-            || worker.hypervisor.backup_jobs().begin_backup(id, &job_xml, checkpoint.as_deref());
+        let jobs = worker.hypervisor.backup_jobs();
         if freeze == Freeze::IfPossible {
-            while_frozen(worker, id, self.editor.domain_name(), begin_job)
+            let name = self.editor.domain_name();
+            while_frozen(worker, id, name, || {
+                jobs.begin_backup(id, &job_xml, checkpoint.as_deref())
+            })
         } else {
-            begin_job()?;
+            jobs.begin_backup(id, &job_xml, checkpoint.as_deref())?;
             Ok(Consistency::Crash)
         }
     }
@@ -349,6 +348,10 @@ fn read_export<T>(
     result
 }
 
+fn lock_export(worker: &Worker, id: &VmId, wait: Duration) -> Result<File> {
+    worker.state.lock(format_args!("{id}.{EXPORT}"), LockMode::Exclusive, wait)
+}
+
 fn ended_early<T>() -> Result<T> {
     fail!(Failed, "QEMU has ended the copy early, as it does when the VM is stopped: try again")
 }
@@ -359,7 +362,7 @@ pub(crate) fn recover(worker: &Worker, id: &VmId, wait: Duration) -> Result<()> 
     if !worker.state.has(id, EXPORT)? {
         return Ok(());
     }
-    let _lock = worker.state.lock(format_args!("{id}.{EXPORT}"), LockMode::Exclusive, wait)?;
+    let _lock = lock_export(worker, id, wait)?;
     match worker.state.read_json(id, EXPORT)? {
         Some(journal) => clean_up(worker, id, &journal),
         None => Ok(()),

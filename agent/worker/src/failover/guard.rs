@@ -64,7 +64,9 @@ pub fn guard_main() -> Result<()> {
     let mut last_error = None;
     loop {
         let error = guard.run_pass().err();
-        if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+        if error != last_error
+            && let Some(error) = &error
+        {
             warn!(%error, "the guard cannot do its work");
         }
         last_error = error;
@@ -91,8 +93,9 @@ impl Guard {
         for entry in self.marks.guarded()? {
             let (id, mark) = &entry;
             let state = state_of(status.as_ref(), mark);
-            let version =
-                status.as_ref().and_then(|all| all.lease_version(&mark.lockspace, id.as_str()));
+            let version = status
+                .as_ref()
+                .and_then(|status| status.lease_version(&mark.lockspace, id.as_str()));
             // A new mark can belong to a lease that is newer than the status.
             let is_certain =
                 earlier_marks.contains(&entry) || matches!(state, LockspaceState::Dead { .. });
@@ -102,6 +105,7 @@ impl Guard {
         }
         let fenced = if lost.is_empty() { Ok(()) } else { self.fence(&lost, status.as_ref()) };
 
+        // Keep the watchdog from resetting the host for a lockspace whose VMs are all fenced.
         let remaining = self.marks.guarded()?;
         for (name, lockspace) in status.iter().flat_map(|status| &status.lockspaces) {
             let has_guarded_vms = remaining.iter().any(|(_, mark)| mark.lockspace == *name);

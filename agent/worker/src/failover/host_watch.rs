@@ -48,11 +48,11 @@ impl HostWatch {
                 host.has_renewed = true;
             }
 
-            let since =
-                |is_so: bool, earlier: Option<Instant>| is_so.then(|| earlier.unwrap_or(now));
-            host.unreachable_since = since(unreachable.contains(host_id), host.unreachable_since);
+            let is_unreachable = unreachable.contains(host_id);
             let is_expired = living.is_some_and(|living| !living.has(*host_id));
-            host.expired_since = since(is_expired, host.expired_since);
+            host.unreachable_since =
+                is_unreachable.then_some(host.unreachable_since.unwrap_or(now));
+            host.expired_since = is_expired.then_some(host.expired_since.unwrap_or(now));
         }
         Ok(())
     }

@@ -60,7 +60,7 @@ pub(super) fn find_one(worker: &Worker, lease_storage: &str, id: &VmId) -> Resul
     }
 }
 
-/// For many VMs, within a deadline. The storage of the leases is listed at most once.
+/// Finds the records of many VMs, within a deadline. The storage of the leases is listed at most once.
 pub(super) struct StoredVms<'w> {
     worker: &'w Worker,
     lease_storage: &'w str,

@@ -21,7 +21,7 @@ use peerage_vm::ownership::Ownership;
 use peerage_vm::spec::{StorageDir, VmSpec};
 use tracing::debug;
 
-use self::actions::{Outcome, Subject};
+use self::actions::{Failure, Outcome, Subject};
 use self::local_vms::LocalVms;
 use super::host_watch::HostWatch;
 use crate::channel::cancelled;
@@ -54,15 +54,22 @@ struct Supervisor<'w> {
     configured_dir: Option<StorageDir>,
     cluster: ClusterView,
     lockspace: Option<Lockspace>,
-    /// The current record of each VM, and when it was first seen.
-    records: BTreeMap<VmId, (LeaseRecord, Instant)>,
+    /// The current lease record of each VM.
+    records: BTreeMap<VmId, SeenRecord>,
     hosts: HostWatch,
-    /// The last failure of a step for each VM, and its time.
-    failures: BTreeMap<VmId, (Intent, VmError, Instant)>,
+    /// The last failure of a step for each VM.
+    failures: BTreeMap<VmId, Failure>,
     /// Since when each VM of this host has been seen running.
     running_since: BTreeMap<VmId, Instant>,
     /// The end of the last pass that has succeeded.
     observed_at: Instant,
+}
+
+#[derive(Clone)]
+struct SeenRecord {
+    record: LeaseRecord,
+    /// When this version of the record was first seen.
+    seen_at: Instant,
 }
 
 /// Supervises until the agent cancels. Each of its `frames` is a [`ClusterView`], or empty.
@@ -101,8 +108,10 @@ pub(super) fn supervise(
             ..StorageReport::default()
         });
         let is_idle = report.vms.is_empty() && report.problem.is_none();
-        if sent.as_ref().is_none_or(|(last, at)| *last != report || at.elapsed() >= REPORT_INTERVAL)
-        {
+        let is_due = sent
+            .as_ref()
+            .is_none_or(|(last, sent_at)| *last != report || sent_at.elapsed() >= REPORT_INTERVAL);
+        if is_due {
             worker.channel.send(&VmEvent::Leases(report.clone()));
             sent = Some((report, Instant::now()));
         }
@@ -122,6 +131,7 @@ pub(super) fn supervise(
 }
 
 impl Supervisor<'_> {
+    /// Observes the storage once, and takes one step for each of its VMs.
     fn run_pass(&mut self) -> Result<StorageReport> {
         let marks = Marks::create()?;
         let is_allowed = read_policy(&self.worker.state)?.is_some();
@@ -139,27 +149,13 @@ impl Supervisor<'_> {
         // The lease records are read first. An operation changes a spec after its record.
         let unreadable = self.read_records()?;
         let local = LocalVms::read(&self.worker.state)?;
-        for (id, spec) in &local.specs {
-            let Some(dir) = storage_of(spec).filter(|dir| dir.storage == self.dir.storage) else {
-                continue;
-            };
-            report.is_needed = true;
-            if !self.is_at(dir) {
-                let problem = "its storage has moved: turn its failover off, and on again";
-                report.vms.push(self.describe_unenrolled(spec, Some(problem.to_owned())));
-            } else if !self.records.contains_key(id) {
-                let problem = match unreadable.get(id) {
-                    Some(error) => Some(error.message.clone()),
-                    None => self.enroll(id).problem,
-                };
-                report.vms.push(self.describe_unenrolled(spec, problem));
-            }
-        }
+        self.enroll_new_vms(&local, &unreadable, &mut report);
         let Some(lockspace) = self.lockspace.clone() else {
             self.follow_settings(&local);
             return Ok(report);
         };
 
+        // Observe sanlock, and the other hosts that own VMs.
         let host = lockspace.known_host(&self.worker.state)?;
         let guarded = marks.guarded()?;
         let status = sanlock::status().ok();
@@ -170,7 +166,7 @@ impl Supervisor<'_> {
         self.failures.retain(|id, _| self.records.contains_key(id) || local.specs.contains_key(id));
 
         let mut stays_joined = false;
-        for (id, (record, seen_at)) in self.records.clone() {
+        for (id, SeenRecord { record, seen_at }) in self.records.clone() {
             let is_foreign = record.owner.cluster != host.cluster && !record.names(&host);
             // One share can be two storages. The supervisor of the VM's own looks after it.
             let is_elsewhere =
@@ -180,7 +176,9 @@ impl Supervisor<'_> {
             }
             let lease = lease::view(&lockspace, &host, &id, record, &guarded, status.as_ref())?;
             let mut view = self.view_of(&id, lease, seen_at, &local, is_allowed)?;
-            view.rank = view.rank.filter(|_| is_configured);
+            if !is_configured {
+                view.rank = None;
+            }
             let intent = view.intent();
             stays_joined |= self.needs_lockspace(&view, intent);
 
@@ -198,6 +196,7 @@ impl Supervisor<'_> {
             }
         }
 
+        // Leave the lockspace once nothing needs it.
         report.is_needed |= state.is_some_and(|state| state != LockspaceState::Absent);
         let has_guarded_vms = guarded.iter().any(|(_, mark)| mark.lockspace == lockspace.name);
         if is_joined && !has_guarded_vms {
@@ -217,8 +216,33 @@ impl Supervisor<'_> {
         Ok(report)
     }
 
+    /// Gives each protected VM of this host a lease record if it lacks one, and reports those VMs.
+    fn enroll_new_vms(
+        &mut self,
+        local: &LocalVms,
+        unreadable: &BTreeMap<VmId, VmError>,
+        report: &mut StorageReport,
+    ) {
+        for (id, spec) in &local.specs {
+            let Some(dir) = storage_of(spec).filter(|dir| dir.storage == self.dir.storage) else {
+                continue;
+            };
+            report.is_needed = true;
+            let problem = if !self.is_at(dir) {
+                Some("its storage has moved: turn its failover off, and on again".to_owned())
+            } else if self.records.contains_key(id) {
+                continue;
+            } else if let Some(error) = unreadable.get(id) {
+                Some(error.message.clone())
+            } else {
+                self.enroll(id).problem
+            };
+            report.vms.push(self.describe_unenrolled(spec, problem));
+        }
+    }
+
     /// Joins if a crash has left this host's own host lease behind, so that leaving frees it. That
-    /// join takes 8T + W longer, which would otherwise delay this host's next takeover.
+    /// join waits for the old lease to expire, which would otherwise delay this host's next takeover.
     fn free_host_lease(&self, lockspace: &Lockspace, host_id: HostId) -> Result<()> {
         if host_id == 0 || lockspace.is_host_lease_free(host_id)? {
             return Ok(());
@@ -273,13 +297,15 @@ impl Supervisor<'_> {
         let listed = lockspace.list_vms()?;
         self.records.retain(|id, _| listed.contains_key(id));
         for (id, files) in listed {
-            let known = self.records.get(&id).map(|(record, _)| &record.sequence);
+            let known = self.records.get(&id).map(|seen| &seen.record.sequence);
             if files.sequences.last() == known {
                 continue;
             }
             self.records.remove(&id);
             match lockspace.read_record(&id) {
-                Ok(Some(record)) => drop(self.records.insert(id, (record, Instant::now()))),
+                Ok(Some(record)) => {
+                    drop(self.records.insert(id, SeenRecord { record, seen_at: Instant::now() }))
+                }
                 Ok(None) => {}
                 Err(error) => drop(unreadable.insert(id, error)),
             }
@@ -295,7 +321,7 @@ impl Supervisor<'_> {
     ) -> Result<()> {
         let mut owners = BTreeSet::<HostId>::new();
         let mut unreachable = BTreeSet::new();
-        for (record, _) in self.records.values() {
+        for SeenRecord { record, .. } in self.records.values() {
             if record.protection == Protection::Armed && !record.names(host) {
                 owners.insert(record.owner.host_id);
                 if self.cluster.unreachable.contains(&record.owner.node_id) {

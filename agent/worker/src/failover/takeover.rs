@@ -138,15 +138,9 @@ fn take_reserved(
     early_plan: Option<Plan>,
 ) -> Result<()> {
     let id = &order.vm;
-    let take_record = || {
-        // With a tombstone, the supervisor would turn the failover off after a crash.
-        worker.state.remove_file(id, TOMBSTONE)?;
-        Marks::create()?.clear(id, Flag::Stopped)?;
-        lease.pursue(Goal::Take(order.sequence), Duration::ZERO)
-    };
     let plan = match early_plan {
         Some(plan) => plan,
-        None if keep_or_discard_copy(worker, id)? => return take_record(),
+        None if keep_or_discard_copy(worker, id)? => return take_record(worker, lease, order),
         None => plan(worker, find_one(worker, &order.storage, id)?)?,
     };
 
@@ -154,14 +148,21 @@ fn take_reserved(
     takeover::wait_for_disks(worker, &plan)?;
     worker.channel.report("no other host has the disks open");
     takeover::commit(worker, plan, || {
-        take_record()?;
+        take_record(worker, lease, order)?;
         // This precedes the VM's definition, from which the supervisor would start it.
         if !may_start && let Some(record) = lease.own_record()? {
             lease.write(&record.with_wanted(WantedState::Stopped))?;
         }
         Ok(())
-    })?;
-    Ok(())
+    })
+}
+
+/// Makes this host the owner in the VM's lease record.
+fn take_record(worker: &Worker, lease: &Lease, order: &FailoverOrder) -> Result<()> {
+    // With a tombstone, the supervisor would turn the failover off after a crash.
+    worker.state.remove_file(&order.vm, TOMBSTONE)?;
+    Marks::create()?.clear(&order.vm, Flag::Stopped)?;
+    lease.pursue(Goal::Take(order.sequence), Duration::ZERO)
 }
 
 /// Returns whether this host's copy of a VM is still current. Otherwise discards it.
@@ -180,7 +181,7 @@ fn keep_or_discard_copy(worker: &Worker, id: &VmId) -> Result<bool> {
     }
     Vm::check_not_migrating(worker, id)?;
 
-    let Some(spec) = worker.state.read(id)?.and_then(|record| record.spec) else {
+    let Some(spec) = worker.state.read_spec(id)? else {
         return Ok(false);
     };
     // The host that the lease record names has died before it had the VM.

@@ -50,7 +50,7 @@ pub(crate) fn finish_start(state: &StateDir, spec: &VmSpec) -> Result<()> {
 pub(crate) fn release(state: &StateDir, id: &VmId, domain_name: &str) -> Result<()> {
     let marks = Marks::create()?;
     marks.clear(id, Flag::Starting)?;
-    let spec = state.read(id)?.and_then(|record| record.spec);
+    let spec = state.read_spec(id)?;
     let Some(spec) = spec.filter(|spec| spec.failover.is_some()) else { return Ok(()) };
     // After the guard's kill, the storage may hang, and libvirt with it.
     if marks.has(id, Flag::Killed)? || marks.is_shutting_down() || is_shutting_down() == Ok(true) {

@@ -39,6 +39,7 @@ use crate::storage::{files, volumes};
 use crate::storage_driver::{DiskAccess, StorageDrivers as _};
 use crate::system::open_files::check_open_files;
 use crate::system::{HostSystem as _, LocalSystem, native_io, start_marks};
+use crate::transaction::garbage_disks;
 
 /// Runs the hook with its arguments: the state directory, the UUID, and libvirt's operation. The
 /// domain's XML is on standard input.
@@ -59,46 +60,60 @@ pub fn hook_main(arguments: &[String]) -> Result<()> {
     }
     start_marks::record_attempt(&LocalSystem, &id);
 
-    let is_preparing = operation == "prepare";
+    if operation == "prepare" {
+        before_launch(&state, &id, &domain)
+    } else {
+        after_launch(&state, &id, &domain)
+    }
+}
+
+fn before_launch(state: &StateDir, id: &VmId, domain: &Domain) -> Result<()> {
     // A worker holds the VM's lock while it changes the VM, so the start then fails here.
-    let _lock = if is_preparing {
-        Some(state.lock(&id, LockMode::Exclusive, Duration::ZERO)?)
-    } else {
-        None
-    };
+    let _lock = state.lock(id, LockMode::Exclusive, Duration::ZERO)?;
     // peerage does not manage a domain that has no record.
-    let Some(record) = state.read(&id)? else { return Ok(()) };
-    let spec = check_startable(&state, &id, &record, &domain)?;
-    let used_disks: Vec<&Disk> = spec.disks.iter().filter(|disk| domain.uses(disk)).collect();
-    if !is_preparing {
-        // This precedes the check of the owner, so that a takeover in between finds the clients.
-        rbd_clients::record_open(&state, &id, &used_disks)?;
-    }
-    // The check is repeated once QEMU has locked the disks, in case of a takeover in between.
-    let is_incoming = migration_journal::find_lock(&state, &id)? == Some(MigrationPhase::Receiving);
-    // An incoming VM stays paused until its handover.
-    let needs_lease = spec.failover.is_some() && !is_incoming;
+    let Some(record) = state.read(id)? else { return Ok(()) };
+    let spec = check_startable(state, id, &record, domain)?;
+    let is_incoming = is_incoming(state, id)?;
     if !is_incoming {
-        check_owner(&state, spec, &domain)?;
+        check_owner(state, spec, domain)?;
+        if spec.failover.is_some() {
+            leases::prepare(state, spec, domain)?;
+        }
     }
-    if is_preparing {
-        if needs_lease {
-            leases::prepare(&state, spec, &domain)?;
-        }
-        prepare(spec, &domain, record.qemu_user)?;
-        if is_incoming {
-            rbd_clients::check_watchers_recorded(&id, &used_disks)?;
-        } else {
-            rbd_clients::prepare_start(&state, &id, &used_disks)?;
-        }
-        check_devices(&state, spec, &domain)?;
-        seed::update_before_start(&state, spec, &domain)
+
+    prepare(spec, domain, record.qemu_user)?;
+    if is_incoming {
+        rbd_clients::check_watchers_recorded(id, &used_disks(spec, domain))?;
     } else {
-        if needs_lease {
-            leases::finish_start(&state, spec)?;
-        }
-        finish_start(&state, &id, spec, &domain)
+        rbd_clients::prepare_start(state, id, &used_disks(spec, domain))?;
     }
+    check_devices(state, spec, domain)?;
+    seed::update_before_start(state, spec, domain)
+}
+
+fn after_launch(state: &StateDir, id: &VmId, domain: &Domain) -> Result<()> {
+    let Some(record) = state.read(id)? else { return Ok(()) };
+    let spec = check_startable(state, id, &record, domain)?;
+    // This precedes the check of the owner, so that a takeover in between finds the clients.
+    rbd_clients::record_open(state, id, &used_disks(spec, domain))?;
+    if !is_incoming(state, id)? {
+        // The check is repeated now that QEMU has locked the disks, in case of a takeover in between.
+        check_owner(state, spec, domain)?;
+        if spec.failover.is_some() {
+            leases::finish_start(state, spec)?;
+        }
+    }
+    finish_start(state, id, spec, domain)
+}
+
+/// Returns whether QEMU starts to receive a migration. The VM then stays paused until its handover,
+/// so it needs neither the ownership nor the lease yet.
+fn is_incoming(state: &StateDir, id: &VmId) -> Result<bool> {
+    Ok(migration_journal::find_lock(state, id)? == Some(MigrationPhase::Receiving))
+}
+
+fn used_disks<'s>(spec: &'s VmSpec, domain: &Domain) -> Vec<&'s Disk> {
+    spec.disks.iter().filter(|disk| domain.uses(disk)).collect()
 }
 
 /// Checks the host's devices against the allowlist and the hardware as they are now.
@@ -155,11 +170,9 @@ fn finish_start(state: &StateDir, id: &VmId, spec: &VmSpec, domain: &Domain) -> 
     start_marks::record_success(&LocalSystem, id);
     let is_firmware_newly_chosen =
         spec.platform.loader.is_none() && domain.platform.loader.is_some();
-    if is_firmware_newly_chosen {
-        // If this fails, the next start tries again.
-        if let Err(error) = pin_firmware(state, id, domain) {
-            warn!(vm = %id, %error, "cannot record the firmware");
-        }
+    // If this fails, the next start tries again.
+    if is_firmware_newly_chosen && let Err(error) = pin_firmware(state, id, domain) {
+        warn!(vm = %id, %error, "cannot record the firmware");
     }
     Ok(())
 }
@@ -177,10 +190,8 @@ fn migration_allows_start(phase: MigrationPhase, domain: &Domain) -> bool {
 /// disk. The guest must not write to either.
 fn transaction_allows_start(spec: &VmSpec, discarded: Option<&VmSpec>, domain: &Domain) -> bool {
     let Some(discarded) = discarded else { return true };
-    let uses_discarded_disk = discarded
-        .disks
-        .iter()
-        .any(|disk| spec.disk_on(&disk.volume_id()).is_none() && domain.uses(disk));
+    let garbage = garbage_disks(discarded, Some(spec));
+    let uses_discarded_disk = garbage.iter().any(|disk| domain.uses(disk));
     let has_unfinished_growth = !volumes::unzeroed(spec, discarded).is_empty();
     !uses_discarded_disk && !has_unfinished_growth
 }
@@ -209,7 +220,7 @@ fn prepare(spec: &VmSpec, domain: &Domain, qemu_user: QemuUser) -> Result<()> {
     }
 
     // Opening a disk activates its volume, and verifies its format and its base images.
-    for disk in spec.disks.iter().filter(|disk| domain.uses(disk)) {
+    for disk in used_disks(spec, domain) {
         let driver = HostDrivers.driver(&disk.chain.volume);
         driver.open(&disk.chain)?;
         driver.check_locks()?;

@@ -45,7 +45,7 @@ fn read_bridge_name(worker: &Worker, network: &str) -> Option<String> {
 
 fn has_managed_vm(worker: &Worker, network: &str) -> Result<bool> {
     for id in worker.state.list(RECORD_EXTENSION)? {
-        if let Some(spec) = worker.state.read(&id)?.and_then(|record| record.spec)
+        if let Some(spec) = worker.state.read_spec(&id)?
             && spec.nics.iter().any(|nic| nic.is_libvirt_network && nic.network == network)
         {
             return Ok(true);

@@ -28,12 +28,12 @@ const LISTED_MAX: usize = 2000;
 /// Returns the uses of a storage whose directories are searched. A backup hides an upload of its name.
 fn purposes(worker: &Worker, scope: &ArchiveScope) -> Result<Vec<StorageUse>> {
     let storage = locations::find_any(worker, &scope.storage)?;
-    let all = scope
-        .has_backups
-        .then_some(StorageUse::Backups)
-        .into_iter()
-        .chain([StorageUse::DiskImages]);
-    Ok(all.filter(|purpose| storage.check_use(*purpose).is_ok()).collect())
+    let mut purposes = vec![StorageUse::DiskImages];
+    if scope.has_backups {
+        purposes.insert(0, StorageUse::Backups);
+    }
+    purposes.retain(|purpose| storage.check_use(*purpose).is_ok());
+    Ok(purposes)
 }
 
 fn locate(
@@ -75,9 +75,8 @@ fn describe(file: &FileRef, name: &ArchiveName, purpose: StorageUse) -> Result<A
 pub(super) fn open(worker: &Worker, scope: &ArchiveScope, name: &ArchiveName) -> Result<File> {
     let storage = &scope.storage;
     for purpose in purposes(worker, scope)? {
-        if let Some(file) =
-            optional(files::open(&locate(worker, storage, purpose, name)?, OFlags::RDONLY))?
-        {
+        let location = locate(worker, storage, purpose, name)?;
+        if let Some(file) = optional(files::open(&location, OFlags::RDONLY))? {
             return Ok(file);
         }
     }
@@ -149,6 +148,7 @@ fn receive(
         worker.channel.check_cancelled()?;
         let bytes = read.at(name)? as u64;
         if length == 0 {
+            // This refuses a file that is no archive.
             ArchiveReader::new(worker, name.as_str(), Cursor::new(block.clone()), None)?;
         }
         if bytes == 0 {

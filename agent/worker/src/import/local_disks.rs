@@ -86,10 +86,10 @@ impl LocalDisks {
 
     fn check_untouched(&self) -> Result<()> {
         let writers = Writers::scan();
-        self.0
-            .values()
-            .flat_map(|volume| &volume.guards)
-            .try_for_each(|guard| guard.check_untouched(&writers))
+        for guard in self.0.values().flat_map(|volume| &volume.guards) {
+            guard.check_untouched(&writers)?;
+        }
+        Ok(())
     }
 }
 
@@ -102,12 +102,11 @@ impl LocalVolume {
         }
         if let Some(vmdk) = volume.as_vmdk(worker) {
             let (header, _) = read_header(vmdk.file, path)?;
-            let Ok(Some(size)) =
-                VmdkReader::open(&mut &header[..]).map(|reader| Some(reader?.size()))
-            else {
+            let mut header = header.as_slice();
+            let Ok(Some(reader)) = VmdkReader::open(&mut header) else {
                 return needs_other_files(path);
             };
-            volume.layers[0].size = ByteSize(size);
+            volume.layers[0].size = ByteSize(reader.size());
         }
         Ok(volume)
     }
@@ -134,12 +133,8 @@ impl LocalVolume {
 
         let source =
             if guard.is_device { DiskSource::Block(path.to_owned()) } else { file_source(path) };
-        self.layers.push(Layer {
-            source,
-            file: guard.file.try_clone().at(path)?,
-            format,
-            size: ByteSize(size),
-        });
+        let file = guard.file.try_clone().at(path)?;
+        self.layers.push(Layer { source, file, format, size: ByteSize(size) });
         self.guards.push(guard);
 
         let Some(name) = backing else { return Ok(None) };

@@ -112,11 +112,8 @@ impl ClusterSink for BatchSink {
     fn buffer(&mut self, disk: usize, cluster: u64) -> io::Result<&mut [u8]> {
         // The last cluster is complete by now. If it has only zeros, its volume has them already.
         let Batch { data, clusters } = &mut self.batch;
-        if data[..clusters.len() * CLUSTER_BYTES]
-            .rchunks(CLUSTER_BYTES)
-            .next()
-            .is_some_and(is_all_zero)
-        {
+        let last_cluster = data[..clusters.len() * CLUSTER_BYTES].rchunks(CLUSTER_BYTES).next();
+        if last_cluster.is_some_and(is_all_zero) {
             clusters.pop();
         }
         if clusters.len() == BATCH_CLUSTERS {
@@ -153,19 +150,24 @@ impl Output<'_> {
                 }
             };
 
-            let mut rest = batch.data.as_slice();
-            for run in
-                batch.clusters.chunk_by(|&(device, number), &next| next == (device, number + 1))
-            {
-                let (device, first) = run[0];
-                let (data, later) = rest.split_at(run.len() * CLUSTER_BYTES);
-                rest = later;
-                if let Some(destination) = destinations[device] {
-                    self.write(destination, first * CLUSTER_BYTES as u64, data)?;
-                }
-            }
+            self.write_batch(destinations, &batch)?;
             // The decoder has ended, or has enough spares.
             let _ = recycled.try_send(batch);
+        }
+        Ok(())
+    }
+
+    /// Writes each run of consecutive clusters of one device at once.
+    fn write_batch(&mut self, destinations: &[Option<Destination>], batch: &Batch) -> Result<()> {
+        let runs = batch.clusters.chunk_by(|&(device, number), &next| next == (device, number + 1));
+        let mut rest = batch.data.as_slice();
+        for run in runs {
+            let (device, first) = run[0];
+            let (data, later) = rest.split_at(run.len() * CLUSTER_BYTES);
+            rest = later;
+            if let Some(destination) = destinations[device] {
+                self.write(destination, first * CLUSTER_BYTES as u64, data)?;
+            }
         }
         Ok(())
     }
@@ -192,7 +194,7 @@ impl Output<'_> {
     }
 }
 
-/// Some exporters round the size in the descriptor down.
+/// Grows a disk to the size of its image. Some exporters round the size in the descriptor down.
 fn grow(worker: &Worker, disk: &mut Disk, size: ByteSize) -> Result<()> {
     if size > disk.chain.size {
         check_limit(disk.name(), size.0, worker.max_disk())?;

@@ -74,11 +74,10 @@ impl Source {
             ImportSource::Local(permit) => {
                 return Ok(Guest::Vm(Self::open_local(worker, permit, options)?.into()));
             }
-            ImportSource::Stored(scope, name) => ArchiveReader::from_file(
-                worker,
-                name.as_str(),
-                archive_files::open(worker, scope, name)?,
-            )?,
+            ImportSource::Stored(scope, name) => {
+                let file = archive_files::open(worker, scope, name)?;
+                ArchiveReader::from_file(worker, name.as_str(), file)?
+            }
             ImportSource::Upload(name) => {
                 // A query gets only the start, and must read it all: a frame that arrives after its
                 // reader is gone cancels the request.

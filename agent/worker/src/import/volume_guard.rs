@@ -27,6 +27,7 @@ pub(super) struct VolumeGuard {
     pub(super) path: String,
     pub(super) file: File,
     pub(super) is_device: bool,
+    /// The result of `read_version` when the volume was opened.
     version: String,
     /// It follows `file`, which must be closed first.
     _activation: Option<Activation>,
@@ -156,9 +157,8 @@ pub(super) struct Writers(Vec<(PathBuf, OsString)>);
 impl Writers {
     pub(super) fn scan() -> Self {
         let mut writers = Vec::new();
-        for descriptor in
-            entries("/proc".as_ref()).flat_map(|process| entries(&process.path().join("fd")))
-        {
+        let processes = entries("/proc".as_ref());
+        for descriptor in processes.flat_map(|process| entries(&process.path().join("fd"))) {
             // The mode of the link is that of the descriptor.
             if descriptor.metadata().is_ok_and(|link| link.mode() & 0o200 != 0)
                 && let Ok(target) = fs::read_link(descriptor.path())

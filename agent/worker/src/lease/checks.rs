@@ -90,7 +90,7 @@ pub(crate) fn describe_host(state: &StateDir) -> Result<FailoverHost> {
     };
     let mut storages = BTreeSet::new();
     for id in state.list(RECORD_EXTENSION)? {
-        let spec = state.read(&id).ok().flatten().and_then(|record| record.spec);
+        let spec = state.read_spec(&id).ok().flatten();
         storages.extend(spec.as_ref().and_then(storage_of).and_then(|dir| dir.storage.clone()));
     }
     Ok(FailoverHost {

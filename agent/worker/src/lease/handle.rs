@@ -79,9 +79,8 @@ impl Lease {
 
     /// Returns the record if it is in effect, and names this host.
     pub(crate) fn own_record(&self) -> Result<Option<LeaseRecord>> {
-        let is_own =
-            |record: &LeaseRecord| record.names(&self.host) && record.protection != Protection::Off;
-        Ok(self.record()?.filter(is_own))
+        let record = self.record()?;
+        Ok(record.filter(|record| record.names(&self.host) && record.protection != Protection::Off))
     }
 
     /// Writes the successor of the record that was read. Fails if another host has been faster.
@@ -228,11 +227,11 @@ impl Lease {
 
     fn waiting_for(&self, reason: WaitReason) -> Progress {
         let storage = self.lockspace.storage();
+        let timeouts = self.lockspace.timeouts;
         Progress::Waiting(match reason {
             WaitReason::Joining => format!(
                 "it is joining the lockspace on {storage}, which takes up to {} s after a crash",
-                (self.lockspace.timeouts.dead_after() + self.lockspace.timeouts.overdue_after())
-                    .as_secs()
+                (timeouts.dead_after() + timeouts.overdue_after()).as_secs()
             ),
             WaitReason::Fencing => format!("it has lost its leases on {storage}, or is leaving it"),
             WaitReason::Writers => "a process still has the VM's disks open".to_owned(),

@@ -124,7 +124,7 @@ fn create_json(file: &FileRef, value: &impl Serialize) -> Result<bool> {
 }
 
 /// Has sanlock format an open file. Its path on the storage could be replaced by a symbolic link.
-fn format(opened: &File, kind: &str, prefix: &str, timeouts: Timeouts) -> Result<()> {
+fn format_area(opened: &File, kind: &str, prefix: &str, timeouts: Timeouts) -> Result<()> {
     let path = format!("/proc/{}/fd/{}", std::process::id(), opened.as_raw_fd());
     opened.set_len(AREA_BYTES).at(&path)?;
     sanlock::format(kind, &format!("{prefix}:{path}:0"), timeouts)
@@ -165,7 +165,7 @@ impl Lockspace {
         }
         let name = format!("{NAME_PREFIX}{:016x}", rand::random::<u64>());
         let area = file_in(dir, &format!("{name}.lockspace"));
-        create_new(&area, |opened| format(opened, "-s", &format!("{name}:0"), timeouts))?;
+        create_new(&area, |opened| format_area(opened, "-s", &format!("{name}:0"), timeouts))?;
         let settings = Settings { format: LEASE_FORMAT, name, timeouts };
         if create_json(&file_in(dir, SETTINGS), &settings)? {
             files::sync_parents(&area)?;
@@ -222,10 +222,10 @@ impl Lockspace {
                 // sanlock would follow a symbolic link.
                 files::open(&self.area(), OFlags::RDONLY)?;
                 info!(lockspace = self.name, host_id, "joining the lockspace");
-                let this = self.clone();
+                let lockspace = self.clone();
                 thread::spawn(move || {
-                    let result = sanlock::join(&this.argument(host_id), this.timeouts);
-                    let mut state = this.join.lock().unwrap_or_else(PoisonError::into_inner);
+                    let result = sanlock::join(&lockspace.argument(host_id), lockspace.timeouts);
+                    let mut state = lockspace.join.lock().unwrap_or_else(PoisonError::into_inner);
                     *state = result.map_or_else(JoinState::Failed, |()| JoinState::Idle);
                 });
             }
@@ -423,7 +423,7 @@ impl Lockspace {
         let file = self.lease_file(id);
         if !files::exists(&file)? {
             let prefix = format!("{}:{id}", self.name);
-            create_new(&file, |opened| format(opened, "-r", &prefix, self.timeouts))?;
+            create_new(&file, |opened| format_area(opened, "-r", &prefix, self.timeouts))?;
         }
         Ok(())
     }

@@ -66,13 +66,12 @@ fn client(arguments: &[&str], timeout: Duration) -> Result<Reply> {
 }
 
 impl Reply {
-    fn into_text(self, action: &str) -> Result<String> {
-        match self.code {
-            None => Ok(self.text),
-            Some(code) => {
-                fail!(Failed, "sanlock cannot {action} (error {code}): see /var/log/sanlock.log")
-            }
+    /// Fails if the command has. `action` completes "sanlock cannot".
+    fn check(&self, action: &str) -> Result<()> {
+        if let Some(code) = self.code {
+            fail!(Failed, "sanlock cannot {action} (error {code}): see /var/log/sanlock.log");
         }
+        Ok(())
     }
 }
 
@@ -98,10 +97,11 @@ pub(crate) fn format(kind: &str, argument: &str, timeouts: Timeouts) -> Result<(
     let sector = SECTOR_BYTES.to_string();
     let io = timeouts.io.to_string();
     let argv = ["sanlock", "direct", "init", kind, argument, "-Z", &sector, "-A", "1M", "-o", &io];
-    run(&argv, IO_TIMEOUT)?.into_text("format a lease file, which needs direct I/O").map(drop)
+    run(&argv, IO_TIMEOUT)?.check("format a lease file, which needs direct I/O")
 }
 
-/// Joins a lockspace. That takes 2T, or 8T + W more if this host has not left it cleanly.
+/// Joins a lockspace. With sanlock's I/O timeout T and the watchdog's timeout W, that takes 2T, or
+/// 8T + W more if this host has not left it cleanly.
 pub(crate) fn join(argument: &str, timeouts: Timeouts) -> Result<()> {
     let io = timeouts.io.to_string();
     let reply = client(&["add_lockspace", "-s", argument, "-o", &io], JOIN_TIMEOUT)?;
@@ -116,31 +116,28 @@ pub(crate) fn join(argument: &str, timeouts: Timeouts) -> Result<()> {
              other: see `peerage guide failover`"
         ),
         Some(code) if ALREADY_JOINED.contains(&code) => Ok(()),
-        _ => reply.into_text("join the lockspace").map(drop),
+        _ => reply.check("join the lockspace"),
     }
 }
 
 pub(crate) fn leave(argument: &str) -> Result<()> {
-    client(&["rem_lockspace", "-s", argument], IO_TIMEOUT)?
-        .into_text("leave the lockspace")
-        .map(drop)
+    client(&["rem_lockspace", "-s", argument], IO_TIMEOUT)?.check("leave the lockspace")
 }
 
 /// Makes the watchdog reset this host if the lockspace fails, until [`unpin`].
 pub(crate) fn pin(lockspace: &str) -> Result<()> {
-    let reply = client(&["set_config", "-s", lockspace, "-u", "1"], QUERY_TIMEOUT)?;
-    reply.into_text("arm the watchdog").map(drop)
+    client(&["set_config", "-s", lockspace, "-u", "1"], QUERY_TIMEOUT)?.check("arm the watchdog")
 }
 
 pub(crate) fn unpin(lockspace: &str) -> Result<()> {
-    let reply = client(&["set_config", "-s", lockspace, "-u", "0"], QUERY_TIMEOUT)?;
-    reply.into_text("disarm the watchdog").map(drop)
+    client(&["set_config", "-s", lockspace, "-u", "0"], QUERY_TIMEOUT)?.check("disarm the watchdog")
 }
 
 /// Returns the host that a lease's file names as its holder.
 pub(crate) fn holder(resource: &str) -> Result<Option<Incarnation>> {
     let reply = client(&["read", "-r", resource, "-h", "1"], IO_TIMEOUT)?;
-    Ok(parse_holder(&reply.into_text("read the lease")?))
+    reply.check("read the lease")?;
+    Ok(parse_holder(&reply.text))
 }
 
 /// Acquires a lease, which the daemon keeps when the command has exited. Returns `false` if another
@@ -150,12 +147,13 @@ pub(crate) fn acquire(resource: &str) -> Result<bool> {
     if reply.code.is_some_and(|code| CONTENDED.contains(&code)) {
         return Ok(false);
     }
-    reply.into_text("acquire the lease").map(|_| true)
+    reply.check("acquire the lease")?;
+    Ok(true)
 }
 
 /// Releases a lease that this host holds. A command adopts it, and the daemon releases it shortly
 /// after that has exited.
 pub(crate) fn release(resource: &str) -> Result<()> {
     let reply = client(&["command", "-O", "1", "-r", resource, "-c", "/bin/true"], IO_TIMEOUT)?;
-    reply.into_text("release the lease").map(drop)
+    reply.check("release the lease")
 }

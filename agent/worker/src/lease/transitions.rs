@@ -67,12 +67,8 @@ pub(crate) fn enroll(worker: &Worker, spec: &VmSpec) -> Result<Lease> {
         let wanted = if is_running { WantedState::Running } else { WantedState::Stopped };
         let summary = VmSummary::of(spec);
         Marks::create()?.clear(id, Flag::Stopped)?;
-        lease.write(&LeaseRecord::enrolled(
-            previous.as_ref(),
-            lease.host.clone(),
-            summary,
-            wanted,
-        ))?;
+        let record = LeaseRecord::enrolled(previous.as_ref(), lease.host.clone(), summary, wanted);
+        lease.write(&record)?;
         info!(vm = %id, "failover turned on");
     }
     Ok(lease)

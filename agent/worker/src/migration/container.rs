@@ -4,9 +4,9 @@
 //! shutdown until an abort, and the target's is a staging instance until the commit.
 
 use peerage_guest::vm::MigrationPhase;
-use peerage_vm::Result;
 use peerage_vm::container::{ContainerSpec, Startability};
 use peerage_vm::migration::Action;
+use peerage_vm::{Result, fail};
 
 use super::side::{HandoverActions, Side};
 use crate::container::record::{Record, Work};
@@ -105,7 +105,7 @@ pub(super) fn stop_and_lock(containers: &Containers<'_>, spec: &ContainerSpec) -
         containers.worker.channel.report(format_args!("shutting {} down", spec.name));
         let seconds = spec.startup.down.filter(|seconds| *seconds > 0).unwrap_or(SHUTDOWN_SECONDS);
         if let Err(why) = containers.engine.power(&name, Power::ShutDown(seconds)) {
-            peerage_vm::fail!(
+            fail!(
                 Failed,
                 "{name} has not shut down within {seconds} s, and may still be stopping: stop or \
                  kill it, and migrate it again ({why})",

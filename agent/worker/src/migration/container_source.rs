@@ -18,6 +18,7 @@ use super::container_offer::ContainerOffer;
 use super::link::{Link, Message};
 use super::source::transfer::expect_report;
 use super::source::{abort, accept_or_decline, commit_and_report_downtime, store_journal};
+use crate::channel::Channel;
 use crate::container::record::Record;
 use crate::container::{Containers, Root};
 use crate::error::AtPath as _;
@@ -127,35 +128,39 @@ fn transfer(containers: &Containers<'_>, link: &Link, offer: &ContainerOffer) ->
 
     let total = offer.used_bytes.saturating_mul(offer.snapshots.len() as u64 + 1);
     let mut done = 0;
-    let mut send_tree = |root: Root| -> Result<()> {
-        let stream = channel.open_stream()?;
-        let output = BufWriter::with_capacity(BUFFER_BYTES, &stream);
-        let output = root.pack(output, "the target", &mut |bytes| {
-            done += bytes;
-            channel.progress(done, total.max(done));
-            channel.check_cancelled()
-        })?;
-        output.into_inner().map_err(io::Error::from).at("the target")?;
-        // The target closes its end once it has read everything.
-        stream.shutdown(Shutdown::Write).at("the target")?;
-        io::copy(&mut &stream, &mut io::sink()).at("the target").map(drop)
-    };
 
     for snapshot in &offer.snapshots {
         wait_until_listening(link)?;
         channel.report(format_args!("sending the snapshot {}", snapshot.name));
-        send_tree(containers.open_snapshot(spec, snapshot.name.as_str())?)?;
+        let root = containers.open_snapshot(spec, snapshot.name.as_str())?;
+        send_tree(channel, root, &mut done, total)?;
         containers.close_snapshot(spec)?;
     }
     wait_until_listening(link)?;
     stop_and_lock(containers, spec)?;
     channel.report(format_args!("sending the files of {}", spec.name));
-    send_tree(containers.open_root(&spec.root.location, &spec.instance_name())?)?;
+    send_tree(channel, containers.open_own_root(spec)?, &mut done, total)?;
 
     link.send(&Message::Complete { cookie: None, files: StateFiles::default() });
     expect_report(link.receive()?, MigrationPhase::Ready)?;
     channel.check_cancelled()?;
     containers.check_stopped(spec)
+}
+
+/// Sends the files on a new data connection, and closes `root`. `done` and `total` count the bytes
+/// of all trees.
+fn send_tree(channel: &Channel, root: Root, done: &mut u64, total: u64) -> Result<()> {
+    let stream = channel.open_stream()?;
+    let output = BufWriter::with_capacity(BUFFER_BYTES, &stream);
+    let output = root.pack(output, "the target", &mut |bytes| {
+        *done += bytes;
+        channel.progress(*done, total.max(*done));
+        channel.check_cancelled()
+    })?;
+    output.into_inner().map_err(io::Error::from).at("the target")?;
+    // The target closes its end once it has read everything.
+    stream.shutdown(Shutdown::Write).at("the target")?;
+    io::copy(&mut &stream, &mut io::sink()).at("the target").map(drop)
 }
 
 fn wait_until_listening(link: &Link) -> Result<()> {

@@ -32,6 +32,7 @@ impl Side<'_> {
             self.stop_qemu()?;
         }
         let worker = self.worker;
+        info!(vm = %spec.id, "deleting this host's copy of the VM");
         if worker.hypervisor.state(&spec.id)?.is_some() {
             worker.hypervisor.undefine(&spec.id)?;
         }
@@ -107,15 +108,13 @@ impl Side<'_> {
     /// Returns `spec` with only the disks and the CD that stay in place on a shared storage.
     fn spec_on_shared_storages(&self, spec: &VmSpec) -> VmSpec {
         let shared_storages = &self.journal.shared;
-        let copied_indexes = &self.journal.copied;
-        let is_shared =
-            |storage: Option<&str>| storage.is_some_and(|id| shared_storages.contains(id));
-
         let mut shared_spec = spec.clone();
         // The target can know the storage of such a disk under another ID.
-        shared_spec.disks.retain(|disk| !copied_indexes.contains(&disk.index));
+        shared_spec.disks.retain(|disk| !self.journal.copied.contains(&disk.index));
         for cd in shared_spec.cd_contents() {
-            cd.take_if(|image| !is_shared(image.dir.storage.as_deref()));
+            cd.take_if(|image| {
+                image.dir.storage.as_ref().is_none_or(|id| !shared_storages.contains(id))
+            });
         }
         shared_spec
     }

@@ -128,8 +128,7 @@ impl<'a> Side<'a> {
 
     /// Reads the VM's committed spec, if this host has one.
     pub(super) fn read_spec(&self) -> Result<Option<VmSpec>> {
-        let Some(record) = self.worker.state.read(self.vm())? else { return Ok(None) };
-        Ok(record.spec)
+        self.worker.state.read_spec(self.vm())
     }
 
     /// Checks that no third host has taken the VM over while the migration was interrupted. With a

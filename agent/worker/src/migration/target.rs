@@ -246,7 +246,7 @@ fn check_no_conflict(worker: &Worker, offer: &Offer, spec: &VmSpec) -> Result<()
     }
     if let Some((id, _)) = domains.iter().find(|(_, other)| other.eq_ignore_ascii_case(name)) {
         let node = &worker.context.node;
-        let other = worker.state.read(id)?.and_then(|record| record.spec);
+        let other = worker.state.read_spec(id)?;
         if other.is_none_or(|other| other.name.eq_ignore_ascii_case(name)) {
             fail!(
                 Exists,

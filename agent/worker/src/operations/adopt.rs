@@ -17,7 +17,7 @@ use peerage_vm::{Result, fail};
 use tracing::{info, warn};
 
 use super::adopted_spec::derive_spec;
-use crate::error::interrupted;
+use crate::error::{cleanup_failed, interrupted};
 use crate::host::Host;
 use crate::hypervisor::parse_live_domain;
 use crate::lease;
@@ -37,11 +37,11 @@ pub(crate) const PERMIT_LIFETIME: Duration = Duration::from_secs(600);
 pub(crate) fn adopt(worker: &Worker, id: &VmId) -> Result<VmDetails> {
     check_permit(worker, id)?;
     let _lock = worker.state.lock(id, LockMode::Exclusive, LOCK_TIMEOUT)?;
-    if let Some(spec) = worker.state.read(id)?.and_then(|record| record.spec) {
+    if let Some(spec) = worker.state.read_spec(id)? {
         lease::require(&worker.state, &spec)?;
     }
     settle(worker, id)?;
-    let adopted = take_over(worker, id);
+    let adopted = adopt_locked(worker, id);
     // A domain that stays unmanaged must not leave files, such as its lock.
     if worker.state.read(id)?.is_none() {
         worker.state.remove(id)?;
@@ -62,7 +62,7 @@ pub(crate) fn has_permit(worker: &Worker, id: &VmId) -> bool {
     permit_age.is_some_and(|age| age <= PERMIT_LIFETIME)
 }
 
-fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
+fn adopt_locked(worker: &Worker, id: &VmId) -> Result<VmDetails> {
     let Some(state) = worker.hypervisor.state(id)? else {
         fail!(NotFound, "this node has no VM {id}")
     };
@@ -83,9 +83,7 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
     for difference in &differences {
         worker.channel.print(difference);
     }
-    for warning in &warnings {
-        worker.channel.warn(warning);
-    }
+    worker.channel.warn_all(&warnings);
     info!(vm = %id, "adoption begun");
     let qemu_user = capabilities.qemu_user;
     worker.system.install_hook(&worker.state)?;
@@ -103,12 +101,7 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
     // the definition. Until the owner record is written, the override stands in for it.
     worker.state.write_file(id, OVERRIDE, &[]).map_err(interrupted)?;
     commit_and_define(worker, &spec, qemu_user, old_record.as_ref(), &state.xml)?;
-    if let Err(why) = clean_up(worker, &spec, old) {
-        fail!(
-            Interrupted,
-            "the change is made, but its cleanup has failed and will be retried: {why}"
-        );
-    }
+    clean_up(worker, &spec, old).map_err(cleanup_failed)?;
     Vm::load(worker, id)?.details(worker)
 }
 

@@ -112,10 +112,7 @@ fn adopt_disks(
 
     // A disk that root has detached keeps its data, and stays the VM's. So all disks begin as
     // detached, and `adopt_disk` attaches those that the domain has.
-    let mut disks = match old {
-        Some(old) => old.disks.clone(),
-        None => Vec::new(),
-    };
+    let mut disks = old.map(|old| old.disks.clone()).unwrap_or_default();
     for disk in &mut disks {
         disk.is_detached = true;
         disk.address = None;
@@ -161,9 +158,8 @@ fn find_obstacles(state: &DomainState, domain: &Domain, old: Option<&VmSpec>) ->
     if !obstacles.is_empty() {
         obstacles.push("`peerage guide adoption` says what to do".to_owned());
     }
-    for drive in
-        domain.disks.iter().chain(domain.cds.values()).filter(|drive| drive.path.is_empty())
-    {
+    let drives = domain.disks.iter().chain(domain.cds.values());
+    for drive in drives.filter(|drive| drive.path.is_empty()) {
         if let Some(pool) = &drive.pool {
             obstacles.push(format!(
                 "libvirt does not find the volume of {}: run `virsh pool-start {pool}`, or `virsh \

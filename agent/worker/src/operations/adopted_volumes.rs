@@ -114,7 +114,7 @@ fn find_bases(worker: &Worker, id: &VmId, top: &FileRef, drive: &Drive) -> Resul
 fn check_not_writable(worker: &Worker, base: &FileRef, user: &VmId) -> Result<()> {
     let volume = Volume::File(base.clone()).id();
     for id in worker.state.list(RECORD_EXTENSION)?.iter().filter(|id| *id != user) {
-        if let Some(spec) = worker.state.read(id)?.and_then(|record| record.spec)
+        if let Some(spec) = worker.state.read_spec(id)?
             && !spec.template
             && spec.disk_on(&volume).is_some()
         {

@@ -45,7 +45,7 @@ pub(crate) fn adjust_balloons(worker: &Worker) -> Result<bool> {
 }
 
 fn read_balloon(worker: &Worker, id: &VmId) -> Result<Option<Balloon>> {
-    let spec = worker.state.read(id)?.and_then(|record| record.spec);
+    let spec = worker.state.read_spec(id)?;
     let Some(minimum) = spec.and_then(|spec| spec.platform.settings.min_memory) else {
         return Ok(None);
     };

@@ -29,7 +29,7 @@ use crate::storage::disk_metadata::DiskEditor;
 use crate::storage::{dependents, direct_io, rbd_settings, snapshots, space, volumes};
 use crate::system::open_files::check_open_files;
 use crate::system::{secure_boot, selinux};
-use crate::transaction::Transaction;
+use crate::transaction::{Transaction, garbage_disks};
 use crate::vm::{ExternalEdits, Vm, plan_details};
 use crate::worker::Worker;
 use crate::{lease, ownership};
@@ -45,44 +45,14 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
     vm.check_unchanged(on_edits)?;
     refresh_sizes(worker, &mut vm.spec, changes)?;
     let old = &vm.spec;
-    let live = vm.live.as_ref();
 
     let host = Host::new(worker)?.replacing(Some(old));
-    let mut plan = plan_change(&host, old, live, changes)?;
+    let mut plan = plan_change(&host, old, vm.live.as_ref(), changes)?;
     rbd_settings::refresh(worker, old, &mut plan.spec);
     if plan.spec.name != old.name {
         check_name_is_free(worker, &plan.spec.name, Some(id), &worker.hypervisor.list()?)?;
     }
-    if changes.startup.is_some_and(|startup| !startup.is_empty())
-        && let Some(problem) = shutdown::find_order_problem(&worker.state.0)
-    {
-        plan.warnings.push(format!(
-            "the order has no effect, because {problem}: as root, run `peerage helper allow vms`"
-        ));
-    }
-    if changes.revert && seed::pending_change(&worker.state, old, live)?.is_some() {
-        let warning = "the change of cloud-init cannot be reverted: set its former values again";
-        plan.warnings.push(warning.to_owned());
-    }
-    if plan.spec.platform.firmware != old.platform.firmware {
-        plan.warnings.extend(secure_boot::certificate_warning(worker.system.root(), &plan.spec));
-    }
-    failover_change::check(worker, &vm, &mut plan, changes)?;
-    space::check_plan(worker, &mut plan, Some(old))?;
-    check_data_loss(worker, &vm, &plan.spec, changes)?;
-    let warnings = removal_warnings(&vm, &plan.spec, changes);
-    plan.warnings.extend(warnings);
-    plan.warnings.extend(direct_io::turn_off_on_zfs(worker.system.as_ref(), old, &mut plan.spec));
-    plan.warnings.extend(selinux::boolean_warnings(worker.system.as_ref(), &plan.spec));
-    let mut volumes = plan.spec.disks.iter().map(|disk| &disk.chain.volume);
-    if changes.store_secrets == Some(true)
-        && volumes.all(|volume| worker.driver(volume).owner_records(id).is_none())
-    {
-        let warning =
-            "the secrets are stored only once the VM has a disk on a directory, a share or RBD";
-        plan.warnings.push(warning.to_owned());
-    }
-
+    check_and_add_warnings(worker, &vm, &mut plan, changes)?;
     // An invalid move must not leave the other changes half done.
     let moved = check_moves(worker, &vm, &plan, changes)?;
 
@@ -104,6 +74,48 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
         move_disk::check(worker, &vm, &vm.spec, request)?.run(worker, &vm)?;
     }
     Vm::load(worker, id)?.details(worker)
+}
+
+/// Checks the plan against the host and the VM's data, and adds the warnings that need the host.
+fn check_and_add_warnings(
+    worker: &Worker,
+    vm: &Vm,
+    plan: &mut Plan,
+    changes: &VmChanges,
+) -> Result<()> {
+    let old = &vm.spec;
+    let live = vm.live.as_ref();
+    if changes.startup.is_some_and(|startup| !startup.is_empty())
+        && let Some(problem) = shutdown::find_order_problem(&worker.state.0)
+    {
+        plan.warnings.push(format!(
+            "the order has no effect, because {problem}: as root, run `peerage helper allow vms`"
+        ));
+    }
+    if changes.revert && seed::pending_change(&worker.state, old, live)?.is_some() {
+        let warning = "the change of cloud-init cannot be reverted: set its former values again";
+        plan.warnings.push(warning.to_owned());
+    }
+    if plan.spec.platform.firmware != old.platform.firmware {
+        plan.warnings.extend(secure_boot::certificate_warning(worker.system.root(), &plan.spec));
+    }
+
+    failover_change::check(worker, vm, plan, changes)?;
+    space::check_plan(worker, plan, Some(old))?;
+    check_data_loss(worker, vm, &plan.spec, changes)?;
+
+    plan.warnings.extend(removal_warnings(vm, &plan.spec, changes));
+    plan.warnings.extend(direct_io::turn_off_on_zfs(worker.system.as_ref(), old, &mut plan.spec));
+    plan.warnings.extend(selinux::boolean_warnings(worker.system.as_ref(), &plan.spec));
+    let mut volumes = plan.spec.disks.iter().map(|disk| &disk.chain.volume);
+    if changes.store_secrets == Some(true)
+        && volumes.all(|volume| worker.driver(volume).owner_records(&old.id).is_none())
+    {
+        let warning =
+            "the secrets are stored only once the VM has a disk on a directory, a share or RBD";
+        plan.warnings.push(warning.to_owned());
+    }
+    Ok(())
 }
 
 fn only_moves_disks(changes: &VmChanges) -> bool {
@@ -162,15 +174,13 @@ fn apply(
     names_lock: Option<File>,
 ) -> Result<()> {
     let old = &vm.spec;
-    for warning in &plan.warnings {
-        worker.channel.warn(warning);
-    }
+    worker.channel.warn_all(&plan.warnings);
     if old.template && !plan.spec.template {
         for disk in &old.disks {
             snapshots::delete_links(worker, disk)?;
         }
     }
-    let removed = removed_disks(old, &plan.spec);
+    let removed = garbage_disks(old, Some(&plan.spec));
     if vm.live.is_some() {
         hotplug::begin(worker, &old.id, &HotplugIntent::of_change(old, &plan.spec, changes))?;
     }
@@ -252,15 +262,11 @@ fn refresh_sizes(worker: &Worker, old: &mut VmSpec, changes: &VmChanges) -> Resu
     Ok(())
 }
 
-fn removed_disks<'s>(old: &'s VmSpec, new: &VmSpec) -> Vec<&'s Disk> {
-    old.disks.iter().filter(|disk| new.disk_on(&disk.volume_id()).is_none()).collect()
-}
-
 /// Refuses a change that would damage a snapshot or another VM.
 fn check_data_loss(worker: &Worker, vm: &Vm, new: &VmSpec, changes: &VmChanges) -> Result<()> {
     let old = &vm.spec;
     let id = &old.id;
-    let removed = removed_disks(old, new);
+    let removed = garbage_disks(old, Some(new));
 
     let deleted = if changes.keep_disks { &[] } else { &removed[..] };
     let becomes_template = new.template && !old.template;
@@ -286,7 +292,7 @@ fn check_data_loss(worker: &Worker, vm: &Vm, new: &VmSpec, changes: &VmChanges) 
 
 /// Returns the warnings about the disks that the change removes.
 fn removal_warnings(vm: &Vm, new: &VmSpec, changes: &VmChanges) -> Vec<String> {
-    let removed = removed_disks(&vm.spec, new);
+    let removed = garbage_disks(&vm.spec, Some(new));
     let mut warnings = Vec::new();
     for disk in &removed {
         let warning = if changes.keep_disks {
@@ -309,7 +315,7 @@ fn removal_warnings(vm: &Vm, new: &VmSpec, changes: &VmChanges) -> Vec<String> {
 fn grow_disks(worker: &Worker, vm: &Vm, new: &mut VmSpec) -> Result<()> {
     for disk in &mut new.disks {
         if grows(&vm.spec, disk) {
-            grow_disk(worker, &vm.spec.id, disk, vm.live.as_ref())?;
+            grow_disk(worker, vm, disk)?;
         }
     }
     Ok(())
@@ -323,7 +329,7 @@ fn announce_growth(worker: &Worker, vm: &Vm, new: &VmSpec, changes: &VmChanges) 
         let is_grown_by_storage = disk.capabilities().live_growth == LiveGrowth::ByStorage;
         // An interrupted attempt may have grown the volume already, without notifying QEMU.
         let is_requested = changes.grow_disks.iter().any(|growth| growth.disk == disk.name());
-        if is_grown_by_storage && is_requested && is_open(vm.live.as_ref(), disk) {
+        if is_grown_by_storage && is_requested && vm.has_open(disk) {
             let result = resize_live(worker, id, disk);
             warn_if_not_applied(worker, id, result);
         }
@@ -345,18 +351,14 @@ fn grows(old: &VmSpec, disk: &Disk) -> bool {
     old.disk_on(&disk.volume_id()).is_some_and(|old_disk| old_disk.chain.size < disk.chain.size)
 }
 
-/// Returns whether the VM is running with this disk.
-fn is_open(live: Option<&Domain>, disk: &Disk) -> bool {
-    live.is_some_and(|live| live.uses(disk))
-}
-
 /// Grows a disk to its planned size, and records the size that it has actually got.
-fn grow_disk(worker: &Worker, id: &VmId, disk: &mut Disk, live: Option<&Domain>) -> Result<()> {
+fn grow_disk(worker: &Worker, vm: &Vm, disk: &mut Disk) -> Result<()> {
+    let id = &vm.spec.id;
     worker.channel.report(format_args!("growing {} to {}", disk.name(), disk.chain.size));
     // The dirty bitmaps of incremental backups are dropped, because QEMU refuses to resize an image
     // with a bitmap that a crash has invalidated.
     DiskEditor::new(worker, id)?.remove_own_bitmaps(disk)?;
-    if disk.capabilities().live_growth == LiveGrowth::ByQemu && is_open(live, disk) {
+    if disk.capabilities().live_growth == LiveGrowth::ByQemu && vm.has_open(disk) {
         resize_live(worker, id, disk)?;
     } else {
         worker.driver(&disk.chain.volume).grow(worker.driver_context(), &disk.chain)?;
@@ -381,11 +383,13 @@ fn change_media(worker: &Worker, spec: &VmSpec, live: &Domain, changes: &VmChang
     }
     expected.sources.extend(media.iter().filter_map(|(cd, _)| Some(cd.image.as_ref()?.path())));
 
-    // Only after the last change are all the old images closed.
     let mut changed = 0;
     let inserted = media.iter().try_for_each(|(cd, drive)| {
-        set_medium(worker, &spec.id, drive, cd.image.as_ref()).map(|()| changed += 1)
+        set_medium(worker, &spec.id, drive, cd.image.as_ref())?;
+        changed += 1;
+        Ok(())
     });
+    // Only after the last change are all the old images closed.
     let result = inserted.and_then(|()| check_open_files(worker.system.as_ref(), spec, &expected));
     if let Err(error) = &result {
         warn!(vm = %spec.id, %error, "ejecting the new CDs again");

@@ -48,10 +48,10 @@ pub(crate) fn clone(
 
     let host = Host::new(worker)?;
     let mut plan = plan_clone(&host, &source.spec, name, options)?;
+
+    // The disks that QEMU has open are created empty, and then filled from the export.
     let mut exported = source.spec.clone();
-    exported.disks.retain(|disk| {
-        !disk.is_detached && source.live.as_ref().is_some_and(|live| live.uses(disk))
-    });
+    exported.disks.retain(|disk| !disk.is_detached && source.has_open(disk));
     for (index, fill) in &mut plan.fills {
         if let Some(disk) = exported.disks.iter().find(|disk| disk.index == *index) {
             let allocated = worker.driver(&disk.chain.volume).allocated_bytes(&disk.chain)?;
@@ -65,14 +65,8 @@ pub(crate) fn clone(
         Some(Box::new(move |clone| copy_open_disks(worker, &exported, clone)))
     };
     let final_state = FinalState::started_if(options.start);
-    build_and_fill(
-        worker,
-        &host,
-        plan,
-        filler,
-        |clone| copy_nvram(worker, &source.spec, clone),
-        final_state,
-    )
+    let source = &source.spec;
+    build_and_fill(worker, &host, plan, filler, |new| copy_nvram(worker, source, new), final_state)
 }
 
 /// Copies the disks of `source`, which its QEMU has open, to the empty volumes of `clone`.

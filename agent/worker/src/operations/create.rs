@@ -62,9 +62,7 @@ pub(crate) fn build_and_fill<'w>(
     if worker.context.is_dry_run {
         return Ok(VmDetails { store_secrets: true, ..plan_details(&plan, None)? });
     }
-    for warning in &plan.warnings {
-        worker.channel.warn(warning);
-    }
+    worker.channel.warn_all(&plan.warnings);
 
     let spec = reserve_name_and_create(worker, host, plan, &domains, filler, last_step)?;
     worker.channel.report(format_args!("defined the VM {name} with the UUID {id}"));

@@ -2,7 +2,7 @@
 //!
 //! Each move is one transaction. How the data gets there depends on the disk: see [`Method`].
 
-use peerage_guest::vm::{ByteSize, DiskMove, VmErrorKind};
+use peerage_guest::vm::{ByteSize, DiskMove};
 use peerage_vm::domain::Domain;
 use peerage_vm::host::capabilities::QemuUser;
 use peerage_vm::plan::{Fill, Plan, disk_position, plan_disk_move};
@@ -87,13 +87,14 @@ pub(super) fn check(
 }
 
 fn choose_method(worker: &Worker, vm: &Vm, disk: &Disk, volume: &Volume) -> Result<Method> {
-    let is_open = vm.live.as_ref().is_some_and(|live| live.uses(disk));
-    let has_snapshots = vm.has_snapshots
-        && if disk.capabilities().snapshots.is_by_storage() {
-            is_in_a_snapshot(worker, &vm.spec.id, &[disk])?
-        } else {
-            !DiskEditor::new(worker, &vm.spec.id)?.inspect(disk)?.snapshots.is_empty()
-        };
+    let is_open = vm.has_open(disk);
+    let has_snapshots = if !vm.has_snapshots {
+        false
+    } else if disk.capabilities().snapshots.is_by_storage() {
+        is_in_a_snapshot(worker, &vm.spec.id, &[disk])?
+    } else {
+        !DiskEditor::new(worker, &vm.spec.id)?.inspect(disk)?.snapshots.is_empty()
+    };
     if !has_snapshots {
         return Ok(if is_open { Method::Mirror } else { Method::Convert });
     }
@@ -138,10 +139,10 @@ fn needed_bytes(worker: &Worker, disk: &Disk, volume: &Volume) -> Result<u64> {
 impl CheckedMove {
     /// Carries the move out. The caller holds the VM's lock.
     pub(super) fn run(self, worker: &Worker, vm: &Vm) -> Result<()> {
-        for warning in &self.plan.warnings {
-            worker.channel.warn(warning);
-        }
-        if let Some(live) = vm.live.as_ref().filter(|_| self.method == Method::Mirror) {
+        worker.channel.warn_all(&self.plan.warnings);
+        if self.method == Method::Mirror
+            && let Some(live) = &vm.live
+        {
             return self.run_live(worker, live);
         }
 
@@ -172,13 +173,12 @@ impl CheckedMove {
         }
 
         // A pivot can take effect although its call fails, and the reverse.
-        let spec = worker.state.read(&id)?.and_then(|record| record.spec);
+        let spec = worker.state.read_spec(&id)?;
         if spec.is_some_and(|spec| spec.disk_on(&new_volume).is_some()) {
             return Ok(());
         }
         copied?;
-        Err(VmErrorKind::Failed
-            .error(format_args!("QEMU has not switched to the copy, so {name} stays where it is")))
+        fail!(Failed, "QEMU has not switched to the copy, so {name} stays where it is")
     }
 
     fn create_and_mirror(self, worker: &Worker, live: &Domain) -> Result<()> {

@@ -9,10 +9,12 @@ use peerage_guest::vm::VmId;
 use peerage_guest::vm::health::{DiskFault, HostObservation, ManagedVm};
 use peerage_helper::units::shutdown;
 use peerage_helper::vms::{CONTAINER_EXTENSION, RECORD_EXTENSION};
+use peerage_vm::container::ContainerSpec;
 use peerage_vm::spec::{Disk, VmSpec, Volume};
 use peerage_vm::{Result, fail};
 
 use crate::container;
+use crate::container::record::Record;
 use crate::reboot::startup;
 use crate::state::migration_journal;
 use crate::storage::rbd::Rbd;
@@ -31,9 +33,9 @@ pub(crate) fn observe_host(worker: &Worker) -> Result<HostObservation> {
     for id in worker.state.list(RECORD_EXTENSION)? {
         let start = start_marks::read(worker.system.as_ref(), &id);
         let mut vm = ManagedVm { start, ..ManagedVm::default() };
-        match worker.state.read(&id) {
-            Ok(record) => {
-                let Some(spec) = record.and_then(|record| record.spec) else { continue };
+        match worker.state.read_spec(&id) {
+            Ok(None) => continue,
+            Ok(Some(spec)) => {
                 vm.locations = spec.attached_disks().map(location_of).collect();
                 vm.startup = spec.startup;
                 vm.has_min_memory = spec.platform.settings.min_memory.is_some();
@@ -46,6 +48,8 @@ pub(crate) fn observe_host(worker: &Worker) -> Result<HostObservation> {
         }
         host.vms.insert(id, vm);
     }
+
+    // The start order and the shutdown's unit are judged by the VMs alone.
     host.is_starting_in_order = startup::is_in_progress(worker.system.root());
     if host.vms.values().any(|vm| vm.startup.affects_boot()) {
         host.shutdown_problem = shutdown::find_order_problem(&worker.state.0);
@@ -54,29 +58,32 @@ pub(crate) fn observe_host(worker: &Worker) -> Result<HostObservation> {
     }
 
     for id in worker.state.list(CONTAINER_EXTENSION)? {
-        let spec = match container::record::Record::read(&worker.state, &id) {
-            Ok(Some(record)) => record.spec,
+        let guest = match Record::read(&worker.state, &id) {
+            Ok(Some(record)) => observe_container(&record.spec, &bridges, &ports)?,
             Ok(None) => continue,
-            Err(error) => {
-                let record_error = Some(error.message);
-                host.vms.insert(id, ManagedVm { record_error, ..ManagedVm::default() });
-                continue;
-            }
+            Err(error) => ManagedVm { record_error: Some(error.message), ..ManagedVm::default() },
         };
-        let mut networks = spec.cards.iter().map(|card| &card.network);
-        let missing_network =
-            networks.find(|name| bridges.iter().all(|bridge| bridge.name != **name));
-        let mut guest = ManagedVm {
-            locations: spec.root.location.dir().map(|dir| dir.root.clone()).into_iter().collect(),
-            obstacle: missing_network.map(|network| describe_missing_network(network)),
-            warnings: ports.check_container(&spec),
-            ..ManagedVm::default()
-        };
-        guest.warnings.extend(container::find_avoidable_overflow(&spec)?);
-        name_warnings(&mut guest, &spec.name);
         host.vms.insert(id, guest);
     }
     Ok(host)
+}
+
+fn observe_container(
+    spec: &ContainerSpec,
+    bridges: &[HostBridge],
+    ports: &GuestPorts,
+) -> Result<ManagedVm> {
+    let mut networks = spec.cards.iter().map(|card| &card.network);
+    let missing_network = networks.find(|name| bridges.iter().all(|bridge| bridge.name != **name));
+    let mut guest = ManagedVm {
+        locations: spec.root.location.dir().map(|dir| dir.root.clone()).into_iter().collect(),
+        obstacle: missing_network.map(|network| describe_missing_network(network)),
+        warnings: ports.check_container(spec),
+        ..ManagedVm::default()
+    };
+    guest.warnings.extend(container::find_avoidable_overflow(spec)?);
+    name_warnings(&mut guest, &spec.name);
+    Ok(guest)
 }
 
 fn name_warnings(guest: &mut ManagedVm, name: &str) {
@@ -109,7 +116,7 @@ fn check_container_disks(worker: &Worker, location: &str) -> Result<Vec<DiskFaul
     let mut faults = Vec::new();
     for id in worker.state.list(CONTAINER_EXTENSION)? {
         // `observe_host` reports a record that cannot be read.
-        let Ok(Some(record)) = container::record::Record::read(&worker.state, &id) else {
+        let Ok(Some(record)) = Record::read(&worker.state, &id) else {
             continue;
         };
         let spec = &record.spec;
@@ -119,7 +126,7 @@ fn check_container_disks(worker: &Worker, location: &str) -> Result<Vec<DiskFaul
         let Err(why) = container::check_files(spec) else { continue };
 
         // Work and migrations create and delete the files themselves.
-        let current = container::record::Record::read(&worker.state, &spec.id)?;
+        let current = Record::read(&worker.state, &spec.id)?;
         let is_at_rest = record.work.is_none()
             && current.is_some_and(|now| now.work.is_none() && now.spec.root == spec.root);
         if is_at_rest && migration_journal::find_lock(&worker.state, &spec.id)?.is_none() {

@@ -72,9 +72,7 @@ pub(crate) fn undo_adoption(worker: &Worker, id: &VmId) -> Result<VmDetails> {
     }
 
     if !worker.context.is_dry_run {
-        for warning in &warnings {
-            worker.channel.warn(warning);
-        }
+        worker.channel.warn_all(&warnings);
         if let Some(original) = unused_original {
             worker.state.write_file(id, UNUSED_ORIGINAL, original.as_bytes())?;
         }

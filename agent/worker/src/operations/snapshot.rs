@@ -8,7 +8,7 @@ use std::fs::File;
 
 use peerage_engines::RunState;
 use peerage_guest::vm::snapshot::{Snapshot, SnapshotChange};
-use peerage_guest::vm::{ByteSize, Consistency, VmDetails, VmErrorKind, VmId};
+use peerage_guest::vm::{ByteSize, Consistency, VmDetails, VmId};
 use peerage_vm::plan::PlanHost as _;
 use peerage_vm::snapshot::{
     parse_snapshot, record_xml, request_xml, rolled_back_spec, running_hardware,
@@ -17,7 +17,7 @@ use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 use tracing::{info, warn};
 
-use crate::error::interrupted;
+use crate::error::{interrupted, undo_failed};
 use crate::host::Host;
 use crate::lease::checks::check_spec;
 use crate::ownership::{publish, publish_or_warn, rbd_clients};
@@ -124,11 +124,7 @@ fn add(worker: &Worker, vm: &Vm, snapshot: &Snapshot) -> Result<()> {
         warn!(vm = %id, snapshot = name, error = %cause, "snapshot failed");
         let deletion = intent::finish(worker, id);
         publish_or_warn(worker, &vm.spec);
-        if let Err(why) = deletion {
-            return Err(VmErrorKind::Interrupted.error(format_args!(
-                "{cause}; undoing the operation has failed too, and will be retried: {why}"
-            )));
-        }
+        deletion.map_err(|why| undo_failed(&cause, &why))?;
         return Err(cause);
     }
     Ok(())
@@ -270,16 +266,7 @@ fn roll_back(
     // A recorded rollback cannot be undone, so everything is checked first.
     check_limits(&host, &vm.spec, &new_spec)?;
     check_spec(&worker.state, Some(&vm.spec), &new_spec, None)?;
-    // libvirt resumes the memory with the definition of that time.
-    let old_port = snapshot_spec.platform.settings.spice_port;
-    let opens_port = old_port.is_some() && old_port != vm.spec.platform.settings.spice_port;
-    if opens_port && read_snapshot(worker, id, name)?.memory {
-        fail!(
-            Refused,
-            "the snapshot {name} would open a SPICE port that the VM no longer has: as root, add \
-             that port with `virsh edit`, and run `peerage guest adopt`"
-        );
-    }
+    check_spice_port(worker, &vm.spec, &snapshot_spec, name)?;
     check_disks(&editor, &snapshot_spec, name)?;
     for disk in snapshot_spec.disks.iter().filter(|disk| !editor.is_open(disk)) {
         rbd_clients::release_killed(worker, id, &[disk])?;
@@ -293,36 +280,8 @@ fn roll_back(
         return Ok(new_spec.to_details());
     }
 
-    for disk in vm.used_disks().filter(|disk| snapshot_spec.disk_on(&disk.volume_id()).is_none()) {
-        worker.channel.warn(format_args!(
-            "{} is not in the snapshot, so it is detached and keeps its data",
-            disk.name()
-        ));
-    }
-    for device in vm.spec.devices.iter().chain(&snapshot_spec.devices) {
-        if new_spec.device(&device.name).is_none() {
-            worker.channel.warn(format_args!(
-                "the VM is rolled back without the device {0}: add it with `peerage guest set \
-                 --add-device {0}`",
-                device.name
-            ));
-        }
-    }
-    for later in &destroyed {
-        worker.channel.report(format_args!("the later snapshot {later} is destroyed"));
-    }
-    let own = libvirt_snapshots(worker, id)?;
-    let (discard, foreign) = destroyed
-        .into_iter()
-        .partition(|later| own.iter().any(|entry| entry.snapshot.name == *later));
-    intent::begin(worker, id, &Intent { discard, foreign, ..Intent::new(Action::Rollback, name) })?;
-    // The owner record shows a takeover whether the disks may be from different times.
-    if let Err(error) = publish(worker, &vm.spec) {
-        warn!(vm = %id, snapshot = name, %error, "withdrawing the rollback");
-        worker.state.remove_file(id, SNAPSHOT_INTENT).map_err(interrupted)?;
-        publish_or_warn(worker, &vm.spec);
-        return Err(error);
-    }
+    warn_of_omissions(worker, vm, &snapshot_spec, &new_spec);
+    begin_rollback(worker, &vm.spec, name, destroyed)?;
     intent::finish(worker, id)?;
     publish_or_warn(worker, &new_spec);
 
@@ -349,6 +308,67 @@ fn roll_back(
         intent::restore_definition(worker, &resumed)?;
     }
     Vm::load(worker, id)?.details(worker)
+}
+
+/// Checks that the snapshot's memory, which libvirt resumes with the definition of that time, opens
+/// no other SPICE port.
+fn check_spice_port(worker: &Worker, current: &VmSpec, saved: &VmSpec, name: &str) -> Result<()> {
+    let old_port = saved.platform.settings.spice_port;
+    let opens_port = old_port.is_some() && old_port != current.platform.settings.spice_port;
+    if opens_port && read_snapshot(worker, &current.id, name)?.memory {
+        fail!(
+            Refused,
+            "the snapshot {name} would open a SPICE port that the VM no longer has: as root, add \
+             that port with `virsh edit`, and run `peerage guest adopt`"
+        );
+    }
+    Ok(())
+}
+
+/// Warns of the disks and the devices that the VM loses in a rollback.
+fn warn_of_omissions(worker: &Worker, vm: &Vm, saved: &VmSpec, rolled_back: &VmSpec) {
+    for disk in vm.used_disks().filter(|disk| saved.disk_on(&disk.volume_id()).is_none()) {
+        worker.channel.warn(format_args!(
+            "{} is not in the snapshot, so it is detached and keeps its data",
+            disk.name()
+        ));
+    }
+    for device in vm.spec.devices.iter().chain(&saved.devices) {
+        if rolled_back.device(&device.name).is_none() {
+            worker.channel.warn(format_args!(
+                "the VM is rolled back without the device {0}: add it with `peerage guest set \
+                 --add-device {0}`",
+                device.name
+            ));
+        }
+    }
+}
+
+/// Records the intent of a rollback that destroys the later snapshots in `destroyed`.
+fn begin_rollback(
+    worker: &Worker,
+    spec: &VmSpec,
+    name: &str,
+    destroyed: Vec<String>,
+) -> Result<()> {
+    let id = &spec.id;
+    for later in &destroyed {
+        worker.channel.report(format_args!("the later snapshot {later} is destroyed"));
+    }
+    let registered = libvirt_snapshots(worker, id)?;
+    let (discard, foreign) = destroyed
+        .into_iter()
+        .partition(|later| registered.iter().any(|entry| entry.snapshot.name == *later));
+    intent::begin(worker, id, &Intent { discard, foreign, ..Intent::new(Action::Rollback, name) })?;
+
+    // The owner record shows a takeover whether the disks may be from different times.
+    if let Err(error) = publish(worker, spec) {
+        warn!(vm = %id, snapshot = name, %error, "withdrawing the rollback");
+        worker.state.remove_file(id, SNAPSHOT_INTENT).map_err(interrupted)?;
+        publish_or_warn(worker, spec);
+        return Err(error);
+    }
+    Ok(())
 }
 
 /// Resumes the VM from the snapshot's memory, or else boots it if it was running before.

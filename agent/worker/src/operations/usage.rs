@@ -38,16 +38,18 @@ pub(crate) fn list(worker: &Worker) -> Result<Vec<VmUsage>> {
 fn container_usage(worker: &Worker, spec: &ContainerSpec, bridges: &[HostBridge]) -> VmUsage {
     let mut usage = VmUsage::from(spec.to_details());
     let location = &spec.root.location;
-    if let Some(dir) = location.image_dir() {
+    let file = if let Some(dir) = location.image_dir() {
         // The spec does not have the mount point of the image's storage.
         let current = locations::find_any(worker, &spec.root.storage)
             .and_then(|storage| locations::root_dir(worker, storage));
         let dir = current.ok().filter(|current| current.root == dir.root).unwrap_or(dir);
-        let volume = file_usage(worker, &dir.file(Location::IMAGE_MOUNT));
-        usage.volumes = vec![VolumeUsage { size: Some(spec.root.size), ..volume }];
-    } else if let Some(dir) = location.dir() {
-        let volume = file_usage(worker, &dir.file(Location::SUBDIRECTORY));
-        usage.volumes = vec![VolumeUsage { size: Some(spec.root.size), ..volume }];
+        Some(dir.file(Location::IMAGE_MOUNT))
+    } else {
+        location.dir().map(|dir| dir.file(Location::SUBDIRECTORY))
+    };
+    if let Some(file) = file {
+        usage.volumes =
+            vec![VolumeUsage { size: Some(spec.root.size), ..file_usage(worker, &file) }];
     }
     for used in &mut usage.bridges {
         used.is_missing = bridges.iter().all(|bridge| bridge.name != used.name);
@@ -58,7 +60,7 @@ fn container_usage(worker: &Worker, spec: &ContainerSpec, bridges: &[HostBridge]
 fn read_usage(worker: &Worker, id: VmId, bridges: &[HostBridge]) -> Result<VmUsage> {
     let mut usage = VmUsage { id: Some(id.clone()), ..VmUsage::default() };
     let mut nics = Vec::new();
-    let spec = worker.state.read(&id)?.and_then(|record| record.spec);
+    let spec = worker.state.read_spec(&id)?;
     if let Some(spec) = &spec {
         usage.name.clone_from(&spec.name);
         usage.volumes = spec_volumes(worker, spec);
@@ -103,7 +105,7 @@ fn spec_volumes(worker: &Worker, spec: &VmSpec) -> Vec<VolumeUsage> {
         volumes.push(VolumeUsage { size: Some(disk.chain.size), ..usage });
     }
     let is_on_rbd = spec.disks.iter().any(|disk| matches!(disk.chain.volume, Volume::Rbd(_)));
-    if let Some(dir) = storage_of(spec).filter(|_| is_on_rbd) {
+    if is_on_rbd && let Some(dir) = storage_of(spec) {
         volumes.push(file_usage(worker, &dir.file("failover")));
     }
     for cd in spec.cd_images() {

@@ -94,7 +94,7 @@ fn check_unless_unchanged(
 
     match rbd_clients::maintain(&spec.id, &spec.disks) {
         Ok(is_lasting) => {
-            if let Some(stamp) = stamp.filter(|_| is_lasting) {
+            if is_lasting && let Some(stamp) = stamp {
                 stamp.store();
             }
         }
@@ -123,34 +123,33 @@ fn check_vm(
     let is_overridden = state.has(id, OVERRIDE)?;
     let is_stale_copy =
         confirmed.contains(id) && matches!(records.latest(), Some(LatestRecord::Copy(_)));
-    // An override that reaches a finding was not accepted.
-    let report = |mut found: OwnerFinding| {
-        if is_overridden {
-            let message = &found.message;
-            found.message = format!("{message}\n{OVERRIDE_REFUSED}");
-        }
-        Some(found)
-    };
-    match ownership {
+    let problem = match ownership {
         Ownership::Owned => match records.error {
             // An unavailable storage has notices of its own.
             Some(error) if error.kind == VmErrorKind::Refused => return Ok(None),
             Some(error) => return Err(error),
             None if loss_marks::is_lost(worker, spec)? => {
-                return freeze_or_give_up(worker, spec, "another node").map(report);
+                Some(freeze_or_give_up(worker, spec, "another node")?)
             }
-            None => {}
+            None => None,
         },
         _ if (is_overridden || is_stale_copy) && has_all_volumes(worker, spec)? => {
-            acquire(worker, spec, Authority::Operator)?
+            acquire(worker, spec, Authority::Operator)?;
+            None
         }
-        Ownership::Lost => {
-            return freeze_or_give_up(worker, spec, &records.owner_name()).map(report);
-        }
+        Ownership::Lost => Some(freeze_or_give_up(worker, spec, &records.owner_name())?),
         Ownership::Unconfirmed | Ownership::Disputed => {
             let kind = OwnerFindingKind::InDoubt(records.owner_name());
-            return Ok(report(finding(spec, kind, records.not_owner_error(state, id).message)));
+            Some(finding(spec, kind, records.not_owner_error(state, id).message))
         }
+    };
+    if let Some(mut found) = problem {
+        // An override that reaches a finding was not accepted.
+        if is_overridden {
+            let message = &found.message;
+            found.message = format!("{message}\n{OVERRIDE_REFUSED}");
+        }
+        return Ok(Some(found));
     }
 
     // An override counts once, so that it cannot undo a later handover.

@@ -68,11 +68,10 @@ impl Client {
             "blocked" => State::Blocked,
             _ => State::Gone(state.strip_prefix("gone-")?.parse().ok()?),
         };
-        is_client_address(address).then(|| Self {
-            state,
-            host: host.to_owned(),
-            address: address.to_owned(),
-        })
+        if !is_client_address(address) {
+            return None;
+        }
+        Some(Self { state, host: host.to_owned(), address: address.to_owned() })
     }
 }
 
@@ -158,12 +157,9 @@ impl Pool {
 
     /// Blocklists the clients that may still write, and that are not `own_host`'s.
     fn block_others(&self, own_host: &str, unrecorded: &[Client]) -> Result<()> {
-        let clients: Vec<&Client> = self
-            .clients
-            .iter()
-            .filter(|client| client.state == State::Open && client.host != own_host)
-            .chain(unrecorded)
-            .collect();
+        let others = self.clients.iter().filter(|client| client.host != own_host);
+        let open = others.filter(|client| client.state == State::Open);
+        let clients: Vec<&Client> = open.chain(unrecorded).collect();
         if clients.is_empty() {
             return Ok(());
         }

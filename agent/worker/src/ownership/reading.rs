@@ -58,10 +58,8 @@ impl Location {
                 Err(error) => warn!(vm = %id, %error, "ignoring a damaged owner record"),
             }
         }
-        let copy: Option<OwnerRecord> = match driver.read_spec_copy(id)? {
-            Some(value) => serde_json::from_value(value).ok(),
-            None => None,
-        };
+        let copy = driver.read_spec_copy(id)?;
+        let copy: Option<OwnerRecord> = copy.and_then(|value| serde_json::from_value(value).ok());
 
         let latest = LatestRecord::choose(record, copy.clone());
         Ok(Some(Self { volume: volume.clone(), store, parts: names, copy, latest }))

@@ -245,10 +245,12 @@ impl<'a> Draft<'a> {
         let record = &self.record;
         let mut current_parts = self.write_parts(location)?;
         let name = PartName::new(record.generation, parts::RECORD);
-        let is_current = self.rewrite == Rewrite::Outdated
-            && location.copy.as_ref().is_some_and(|copy| copy.is_current(record))
-            && matches!(&location.latest, Some(LatestRecord::Record(stored)) if stored.is_current(record));
-        if !is_current {
+        let has_current_record = match &location.latest {
+            Some(LatestRecord::Record(stored)) => stored.is_current(record),
+            _ => false,
+        };
+        let has_current_copy = location.copy.as_ref().is_some_and(|copy| copy.is_current(record));
+        if self.rewrite == Rewrite::All || !has_current_record || !has_current_copy {
             self.replace_record(location, &name)?;
         }
         current_parts.push(name);

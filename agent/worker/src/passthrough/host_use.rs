@@ -98,14 +98,12 @@ fn interface_use(path: &Path) -> Option<String> {
 
 /// Returns the directories that tie a block device to hardware. A loop or LVM device has none.
 fn physical_places(block_device: &Path) -> Result<Vec<PathBuf>> {
-    if !is_below(block_device, "virtual") {
+    if !block_device.iter().any(|component| component == "virtual") {
         return Ok(vec![block_device.to_owned()]);
     }
 
     // With native multipath, an NVMe namespace is below its subsystem, which links to the controllers.
-    let is_subsystem =
-        |path: &&Path| path.parent().is_some_and(|up| up.ends_with("nvme-subsystem"));
-    let Some(subsystem) = block_device.ancestors().find(is_subsystem) else {
+    let Some(subsystem) = block_device.ancestors().find(|path| is_nvme_subsystem(path)) else {
         return Ok(Vec::new());
     };
     let links = entries(subsystem)?.into_iter().filter(|path| path.is_symlink());
@@ -216,12 +214,12 @@ fn find_writers(root: &Path) -> Result<BTreeMap<String, String>> {
     Ok(writers)
 }
 
-fn is_directory(entry: &fs::DirEntry) -> bool {
-    entry.file_type().is_ok_and(|kind| kind.is_dir())
+fn is_nvme_subsystem(path: &Path) -> bool {
+    path.parent().is_some_and(|parent| parent.ends_with("nvme-subsystem"))
 }
 
-fn is_below(block_device: &Path, name: &str) -> bool {
-    block_device.iter().any(|component| component == name)
+fn is_directory(entry: &fs::DirEntry) -> bool {
+    entry.file_type().is_ok_and(|kind| kind.is_dir())
 }
 
 #[cfg(test)]

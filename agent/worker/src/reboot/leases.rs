@@ -70,7 +70,7 @@ fn run_with_timeout(work: impl FnOnce() -> Result<()> + Send + 'static) -> Resul
 }
 
 fn disarm(state: &StateDir, id: &VmId) -> Result<()> {
-    let Some(spec) = state.read(id)?.and_then(|record| record.spec) else { return Ok(()) };
+    let Some(spec) = state.read_spec(id)? else { return Ok(()) };
     let Some(lease) = Lease::of_vm(state, &spec, LOCK_TIMEOUT)? else { return Ok(()) };
     if let Some(record) = lease.own_record()?
         && record.protection == Protection::Armed
@@ -108,7 +108,7 @@ fn leave_all(state: &StateDir) -> Result<()> {
 }
 
 fn record_absence(state: &StateDir, id: &VmId, absence: Absence) -> Result<()> {
-    let Some(spec) = state.read(id)?.and_then(|record| record.spec) else { return Ok(()) };
+    let Some(spec) = state.read_spec(id)? else { return Ok(()) };
     let Some(lease) = Lease::of_vm(state, &spec, LOCK_TIMEOUT)? else { return Ok(()) };
     if Marks::existing().has(id, Flag::Stopped)? {
         lease::record_end(&lease, &spec)?;

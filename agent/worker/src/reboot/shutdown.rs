@@ -84,8 +84,10 @@ fn shut_down_all(state: &StateDir, default_timeout: Duration) -> Result<()> {
     let mut groups = BTreeMap::<u64, Vec<(VmId, Duration)>>::new();
     for id in vms_to_stop(state)? {
         let startup = startup_of(state, &id);
-        let timeout =
-            startup.down.map_or(default_timeout, |seconds| Duration::from_secs(seconds.into()));
+        let timeout = match startup.down {
+            Some(seconds) => Duration::from_secs(seconds.into()),
+            None => default_timeout,
+        };
         groups.entry(startup.rank()).or_default().push((id, timeout));
     }
     for group in groups.into_values().rev() {
@@ -99,18 +101,18 @@ fn shut_down_together(state: &StateDir, vms: Vec<(VmId, Duration)>) {
     let longest = vms.iter().map(|(_, timeout)| *timeout).max().unwrap_or_default();
     let mut deadline = Instant::now() + longest + DESTROY_TIMEOUT;
     // A thread sends a later deadline if it needs one, and drops its sender at its end.
-    let (running, deadlines) = mpsc::channel();
+    let (sender, deadlines) = mpsc::channel();
     // Each VM has its own thread and connection, since a call blocks while its QEMU hangs.
     for (id, timeout) in vms {
-        let running = running.clone();
+        let sender = sender.clone();
         let state = StateDir(state.0.clone());
         thread::spawn(move || {
-            if let Err(error) = shut_down(&state, &id, timeout, &running) {
+            if let Err(error) = shut_down(&state, &id, timeout, &sender) {
                 warn!(vm = %id, %error, "cannot stop the VM");
             }
         });
     }
-    drop(running);
+    drop(sender);
     loop {
         match deadlines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             Ok(later) => deadline = deadline.max(later),
@@ -122,7 +124,7 @@ fn shut_down_together(state: &StateDir, vms: Vec<(VmId, Duration)>) {
 
 /// Returns a VM's place in the order. A VM without a readable record has none.
 pub(crate) fn startup_of(state: &StateDir, id: &VmId) -> Startup {
-    let spec = state.read(id).ok().flatten().and_then(|record| record.spec);
+    let spec = state.read_spec(id).ok().flatten();
     spec.map(|spec| spec.startup).unwrap_or_default()
 }
 

@@ -194,11 +194,8 @@ impl Stored for StagedFirmware {
 /// Installs the staged firmware state if the restore was committed, and discards it otherwise.
 /// `spec` describes the VM as it is after the restore has succeeded or failed.
 pub(crate) fn apply_staged(worker: &Worker, spec: &VmSpec) -> Result<()> {
-    let Some(StagedFirmware { disks, files }) =
-        worker.state.read_json(&spec.id, STAGED_FIRMWARE)?
-    else {
-        return Ok(());
-    };
+    let staged = worker.state.read_json(&spec.id, STAGED_FIRMWARE)?;
+    let Some(StagedFirmware { disks, files }) = staged else { return Ok(()) };
     let is_restore_committed = disks == spec.disks;
     if is_restore_committed {
         files.replace_firmware(worker, spec)?;
@@ -231,10 +228,8 @@ impl SentFiles {
 
 /// Returns the path of the first of the VM's files that already exists on this host.
 pub(crate) fn find_existing(worker: &Worker, spec: &VmSpec) -> Option<String> {
-    all_locations(worker, spec)
-        .into_iter()
-        .map(|(_, file)| file.path())
-        .find(|path| fs::symlink_metadata(path).is_ok())
+    let mut paths = all_locations(worker, spec).into_iter().map(|(_, file)| file.path());
+    paths.find(|path| fs::symlink_metadata(path).is_ok())
 }
 
 /// Removes the VM's files. libvirt would remove them only for a domain that it has defined.

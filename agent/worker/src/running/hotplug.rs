@@ -83,7 +83,8 @@ pub(crate) fn plug_until_stop(
     let hotplug = Hotplug { worker, spec: &spec, qemu_user };
     hotplug.change_disk(&hotplug.require_live()?, &attached)?;
     let watched = worker.hypervisor.live_changes().drop_disk_at_reboot(&spec.id, &disk.path());
-    if watched.is_err() {
+    if let Err(error) = &watched {
+        warn!(vm = %spec.id, %error, "cannot watch for a reboot; unplugging the disk again");
         hotplug.change_disk(&hotplug.require_live()?, disk)?;
     }
     watched
@@ -107,6 +108,7 @@ pub(crate) fn preview(
     intent: &HotplugIntent,
     pending: &mut Vec<PendingChange>,
 ) -> Vec<String> {
+    // For each device: whether it would be as configured afterwards, or why it cannot change.
     let mut results = Vec::new();
     for disk in spec.disks.iter().filter(|disk| intent.disks.contains(&disk.index)) {
         results.push((disk.name(), disk_steps(spec, live, disk).map(|steps| !steps.is_empty())));
@@ -224,6 +226,7 @@ impl Hotplug<'_> {
         let checked = check_open_files(self.worker.system.as_ref(), self.spec, &live)
             .and_then(|()| rbd_clients::record_open(&self.worker.state, &self.spec.id, &[disk]));
         if let Err(cause) = checked {
+            warn!(vm = %self.spec.id, error = %cause, "unplugging the disk again");
             let detached = Disk { is_detached: true, ..disk.clone() };
             self.run_disk_steps(disk_steps(self.spec, &live, &detached)?)?;
             return Err(cause);

@@ -199,12 +199,12 @@ pub(crate) fn resolve(worker: &Worker, id: &VmId) -> Result<()> {
     let live = read_live_domain(worker.hypervisor.as_ref(), id)?;
     let is_same_qemu = live.is_some_and(|live| QemuProcess::of(worker, &live) == journal.qemu);
 
-    if let Some(Record { spec: Some(spec), other: Some(other), qemu_user }) =
-        worker.state.read(id)?
-    {
+    let record = worker.state.read(id)?;
+    if let Some(Record { spec: Some(spec), other: Some(other), qemu_user }) = record {
         // The disks of a paused guest look idle, so another host may have recovered the VM.
         ownership::check_may_use(worker, id, spec.disks.iter().chain(&other.disks))?;
         if other.disk_with_source(&journal.destination).is_none() {
+            // The move is committed already, and only the owner records may lag.
             ownership::record_disks(worker, &spec, &other)?;
         } else if is_same_qemu {
             end_mirror(worker, id, &journal.target)?;

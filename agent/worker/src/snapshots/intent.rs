@@ -155,9 +155,7 @@ fn roll_back(worker: &Worker, vm: &Vm, intent: &Intent) -> Result<()> {
 /// Defines a VM again after libvirt has resumed a snapshot's memory, which also brings back the
 /// definition of that time, with its notes. The caller holds the VM's lock.
 pub(crate) fn restore_definition(worker: &Worker, vm: &Vm) -> Result<()> {
-    let Some(Record { spec: Some(stored), .. }) = worker.state.read(&vm.spec.id)? else {
-        return Ok(());
-    };
+    let Some(stored) = worker.state.read_spec(&vm.spec.id)? else { return Ok(()) };
     // libvirt has made up a generation ID, and the guest must not see another at its next start.
     let mut new = stored.clone();
     let generation_id = &mut new.platform.settings.generation_id;

@@ -144,6 +144,11 @@ impl StateDir {
         self.read_json(id, RECORD_EXTENSION)
     }
 
+    /// Reads a VM's committed spec, if this host has one.
+    pub(crate) fn read_spec(&self, id: &VmId) -> Result<Option<VmSpec>> {
+        Ok(self.read(id)?.and_then(|record| record.spec))
+    }
+
     /// Reads a JSON file, if it exists. Fails unless this version knows its format.
     pub(crate) fn read_json<T: DeserializeOwned>(
         &self,
@@ -204,8 +209,8 @@ impl StateDir {
     pub(crate) fn extensions(&self, id: &VmId, prefix: &str) -> Result<BTreeSet<String>> {
         let stem = format!("{id}.");
         let names = self.names()?;
-        let all = names.iter().filter_map(|name| name.strip_prefix(&stem));
-        Ok(all.filter(|extension| extension.starts_with(prefix)).map(str::to_owned).collect())
+        let extensions = names.iter().filter_map(|name| name.strip_prefix(&stem));
+        Ok(extensions.filter(|found| found.starts_with(prefix)).map(str::to_owned).collect())
     }
 
     /// Creates or replaces a file atomically.

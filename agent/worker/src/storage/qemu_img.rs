@@ -55,6 +55,10 @@ const DO_NOT_OPEN_BACKING: &str = "-u";
 const BACKING_FILE: &str = "-b";
 const BACKING_FORMAT: &str = "-F";
 
+/// The start of each command that copies to an existing target which reads as zeros.
+const CONVERT_TO_ZEROS: [&str; 4] =
+    ["convert", SHOW_PROGRESS, USE_EXISTING_TARGET, "--target-is-zero"];
+
 /// What the program may do with a file that it inherits.
 #[derive(Clone, Copy)]
 enum FileAccess {
@@ -122,13 +126,8 @@ impl QemuImg {
         let size = size.0.to_string();
         let mut arguments = vec!["create", "-q", "-f", "qcow2"];
         if let Some((name, format)) = backing {
-            arguments.extend([
-                DO_NOT_OPEN_BACKING,
-                BACKING_FILE,
-                name,
-                BACKING_FORMAT,
-                format.as_str(),
-            ]);
+            arguments.extend([DO_NOT_OPEN_BACKING, BACKING_FILE, name]);
+            arguments.extend([BACKING_FORMAT, format.as_str()]);
         }
         arguments.extend([path.as_str(), size.as_str()]);
         self.run(&arguments).map(drop)
@@ -158,19 +157,8 @@ impl QemuImg {
         format: ImageFormat,
         cache: CacheMode,
     ) -> Result<()> {
-        self.run(&[
-            "convert",
-            SHOW_PROGRESS,
-            USE_EXISTING_TARGET,
-            "--target-is-zero",
-            TARGET_CACHE,
-            cache.as_str(),
-            TARGET_FORMAT,
-            format.as_str(),
-            from,
-            to,
-        ])
-        .map(drop)
+        let target_options = [TARGET_CACHE, cache.as_str(), TARGET_FORMAT, format.as_str()];
+        self.run(&[&CONVERT_TO_ZEROS[..], &target_options, &[from, to]].concat()).map(drop)
     }
 
     /// Copies a disk to the NBD export at the other end of `connection`, which reads as zeros.
@@ -184,20 +172,9 @@ impl QemuImg {
         let to = self.pass_export(connection, export)?;
         self.copy_bytes = NonZeroU64::new(source[0].size.0);
 
-        self.run(&[
-            "convert",
-            SHOW_PROGRESS,
-            USE_EXISTING_TARGET,
-            WRITE_OUT_OF_ORDER,
-            "--target-is-zero",
-            TARGET_CACHE,
-            "writeback",
-            TARGET_FORMAT,
-            "raw",
-            &from,
-            &to,
-        ])
-        .map(drop)
+        let target_options = [WRITE_OUT_OF_ORDER, TARGET_CACHE, "writeback", TARGET_FORMAT, "raw"];
+        self.run(&[&CONVERT_TO_ZEROS[..], &target_options, &[from.as_str(), to.as_str()]].concat())
+            .map(drop)
     }
 
     /// Has the agent connect to another node's NBD export, and copies that to `target`, which reads
@@ -252,16 +229,8 @@ impl QemuImg {
         self.copy_bytes = NonZeroU64::new(layers[0].size.0);
         self.use_qemu_nbd(socket);
 
-        let mut arguments = vec![
-            "--read-only",
-            "--socket",
-            socket,
-            "--export-name",
-            export,
-            "--cache",
-            cache,
-            &image,
-        ];
+        let mut arguments = vec!["--read-only", "--socket", socket, "--export-name", export];
+        arguments.extend(["--cache", cache, &image]);
         if let Some(bitmap) = bitmap {
             arguments.extend(["--bitmap", bitmap]);
         }
@@ -369,9 +338,8 @@ impl QemuImg {
             DiskSource::Rbd(RbdImage { pool, name, user, .. }) => {
                 self.resolves_names = true;
                 let conf = self.pass_file(&layer.file, FileAccess::ReadOnly)?;
-                return Ok(
-                    json!({"driver": "rbd", "pool": pool, "image": name, "user": user, "conf": conf}),
-                );
+                let node = json!({"driver": "rbd", "pool": pool, "image": name, "user": user, "conf": conf});
+                return Ok(node);
             }
         };
         Ok(json!({"driver": driver, "filename": self.pass_file(&layer.file, access)?}))

@@ -31,7 +31,7 @@ use tracing::info;
 
 use self::disks::FoundDisks;
 use self::snapshots::PlannedSnapshots;
-use crate::error::interrupted;
+use crate::error::{cleanup_failed, interrupted};
 use crate::lease::mark_host_as_user;
 use crate::migration::TargetHost;
 use crate::new_guest::lock_names;
@@ -110,9 +110,7 @@ pub(crate) fn carry_out(
 
 /// Reports the plan's warnings, and waits until no disk is in use.
 pub(crate) fn wait_for_disks(worker: &Worker, plan: &Plan) -> Result<()> {
-    for warning in plan.all_warnings(worker)? {
-        worker.channel.warn(warning);
-    }
+    worker.channel.warn_all(&plan.all_warnings(worker)?);
     info!(vm = %plan.spec.id, "takeover begun; waiting until no disk is in use");
     activity::wait_until_idle(worker, &plan.watched_disks())
 }
@@ -138,6 +136,8 @@ pub(crate) fn make_plan(worker: &Worker, order: &Takeover) -> Result<Plan> {
     if !order.options.skip_missing {
         check_key(worker, &record)?;
     }
+
+    // Add the secrets to the recorded spec.
     let secrets = read_secrets(worker, id, &records, &record)?;
     let mut warnings = scan::describe_losses(&record, &recorded, secrets.is_some());
     let Secrets { cloud_init, files: mut firmware } = secrets.unwrap_or_default();
@@ -145,6 +145,7 @@ pub(crate) fn make_plan(worker: &Worker, order: &Takeover) -> Result<Plan> {
         recorded.cloud_init = cloud_init;
     }
 
+    // Fit the VM to this host, as for a migration.
     let offer = Offer::of_stopped_vm(recorded.clone());
     let host = TargetHost::without_source(worker, &offer)?;
     let (mut spec, changes) = plan_takeover(&host, &recorded, &disks.renamed(), &order.options)?;
@@ -155,6 +156,7 @@ pub(crate) fn make_plan(worker: &Worker, order: &Takeover) -> Result<Plan> {
         spec.failover = None;
         warnings.push(format!("the VM is recovered without failover: {why}"));
     }
+
     check_no_conflict(worker, &spec)?;
     disks.verify(worker, &mut spec)?;
     if spec.platform.loader != recorded.platform.loader {
@@ -288,6 +290,8 @@ pub(crate) fn commit(
     if spec.failover.is_some() {
         mark_host_as_user(state)?;
     }
+
+    // Step 2: claim the VM.
     claim()?;
     let generation = records.highest_generation() + 1;
     let local = LocalOwnership { generation, stores_secrets: record.secrets.is_some() };
@@ -295,9 +299,11 @@ pub(crate) fn commit(
     let former_owner = record.owner.clone();
     let unfinished_snapshot = record.unfinished_snapshot.clone();
     loss_marks::write(worker, id, record.generation, &disks.before_renaming(&spec))?;
-    let claim = OwnerRecord { owner, generation, is_takeover: true, ..record };
-    claim_generation(id, &records, &claim)?;
+    let new_record = OwnerRecord { owner, generation, is_takeover: true, ..record };
+    claim_generation(id, &records, &new_record)?;
     info!(vm = %id, generation, "takeover claimed; fencing the former owner");
+
+    // Step 3: fence the former owner.
     if !spec.template {
         rbd_clients::fence(state, id, &disks.before_renaming(&spec), &former_owner)?;
     }
@@ -306,6 +312,7 @@ pub(crate) fn commit(
         activity::check_unlocked(worker, &spec.disks)?;
     }
 
+    // Step 4: write the local files, and commit.
     local.write(state, id)?;
     state.remove_file(id, TOMBSTONE)?;
     firmware.write_firmware(worker, &spec)?;
@@ -319,11 +326,6 @@ pub(crate) fn commit(
     drop(names_lock);
     info!(vm = %id, generation, "takeover committed");
 
-    if let Err(why) = settle(worker, id).and_then(|()| intent::finish(worker, id)) {
-        fail!(
-            Interrupted,
-            "the change is made, but its cleanup has failed and will be retried: {why}"
-        );
-    }
-    Ok(())
+    // Step 5: define the domain.
+    settle(worker, id).and_then(|()| intent::finish(worker, id)).map_err(cleanup_failed)
 }

@@ -114,7 +114,7 @@ pub(super) fn restore(
     if worker.context.is_dry_run {
         return Ok(planned);
     }
-    containers.warn_of(&planned.warnings);
+    worker.channel.warn_all(&planned.warnings);
     containers.transact(&mut record, Work::prepare(), |record| {
         // A lost instance or disk is a reason to restore. The engine cannot change an instance
         // without its files, so that one is not locked.

@@ -3,8 +3,10 @@
 //! The guest reads the files that it needs from that disk. The host never looks inside it.
 
 use peerage_guest::vm::{DiskRestore, RestoreOptions, VmChanges, VmDetails};
+use peerage_vm::host::capabilities::QemuUser;
 use peerage_vm::hotplug::HotplugIntent;
 use peerage_vm::plan::{Fill, RestoreSource, plan_disk_restore};
+use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
 use tracing::{info, warn};
 
@@ -39,6 +41,7 @@ pub(super) fn restore_disk(
     let source = RestoreSource { spec: &spec, chains: &chains };
     let mut plan =
         plan_disk_restore(&host, &source, &vm.spec, request, options.storage.as_deref())?;
+    // Another node sends the disks in their order, so those before this one must be skipped.
     let preceding = spec.disks.iter().take_while(|disk| disk.name() != request.name).count();
     let mut skipped_disks = 0;
     if let DiskLocation::OtherNode(needed_bytes) = location {
@@ -63,9 +66,7 @@ pub(super) fn restore_disk(
     }
 
     info!(vm = %id, disk = request.name, "restoring a disk");
-    for warning in &plan.warnings {
-        worker.channel.warn(warning);
-    }
+    worker.channel.warn_all(&plan.warnings);
     for disk in &spec.disks[..skipped_disks] {
         skip_disk(worker, disk)?;
     }
@@ -77,22 +78,29 @@ pub(super) fn restore_disk(
     for copy in new.disks.iter().filter(|disk| intent.disks.contains(&disk.index)) {
         let name = copy.name();
         worker.channel.report(format_args!("{} of the backup is now {name}", request.name));
-        if !copy.is_detached {
-            continue;
-        }
-        let vm_name = &new.name;
-        let plugged = hotplug::plug_until_stop(worker, &new, copy, host.capabilities.qemu_user);
-        match plugged.inspect_err(|error| warn!(vm = %id, %error, "cannot plug in the copy")) {
-            Ok(()) => worker.channel.report(format_args!(
-                "{name} is detached when the VM stops: to delete it, run `peerage guest set {vm_name} \
-                 --remove-disk {name}`"
-            )),
-            Err(why) => worker.channel.warn(format_args!(
-                "{name} stays detached, so that the VM does not boot with it beside its original \
-                 ({why}): restore it to another VM with --to, or run `peerage guest set {vm_name} \
-                 --attach-disk {name}`"
-            )),
+        if copy.is_detached {
+            plug_in_copy(worker, &new, copy, host.capabilities.qemu_user);
         }
     }
     Vm::load(worker, id)?.details(worker)
+}
+
+/// Gives a running VM a detached copy until it stops, so that it never boots with that.
+fn plug_in_copy(worker: &Worker, spec: &VmSpec, copy: &Disk, qemu_user: QemuUser) {
+    let name = copy.name();
+    let vm_name = &spec.name;
+    match hotplug::plug_until_stop(worker, spec, copy, qemu_user) {
+        Ok(()) => worker.channel.report(format_args!(
+            "{name} is detached when the VM stops: to delete it, run `peerage guest set {vm_name} \
+             --remove-disk {name}`"
+        )),
+        Err(why) => {
+            warn!(vm = %spec.id, error = %why, "cannot plug in the copy");
+            worker.channel.warn(format_args!(
+                "{name} stays detached, so that the VM does not boot with it beside its original \
+                 ({why}): restore it to another VM with --to, or run `peerage guest set {vm_name} \
+                 --attach-disk {name}`"
+            ));
+        }
+    }
 }

@@ -24,19 +24,10 @@ use crate::operations::remove::check_deletable;
 use crate::records::state_files::StateFiles;
 use crate::state::{LockMode, Record};
 use crate::storage::space;
-use crate::transaction::Transaction;
+use crate::transaction::{Transaction, garbage_disks};
 use crate::vm::{ExternalEdits, Vm, plan_details};
 use crate::vm_lock::lock_vm;
 use crate::worker::Worker;
-
-/// The disks that a restore in place replaces.
-struct OldDisks<'s> {
-    disks_to_delete: Vec<&'s Disk>,
-    /// The disks that cannot be opened. Their storage may only be unmounted, so they are kept.
-    unavailable_disks: Vec<&'s Disk>,
-    /// A warning for the user about each unavailable disk.
-    warnings: Vec<String>,
-}
 
 /// Verifies a backup and restores it on this node. Starts the VM if the options say so.
 pub(super) fn restore(
@@ -91,9 +82,12 @@ fn restore_with(
     let host = Host::new(worker)?.replacing(current);
     let source = RestoreSource { spec: &spec, chains: &chains };
     let mut remaining = current.cloned();
-    let losses = remaining.as_mut().map(|spec| detach_lost_excluded_disks(worker, spec));
+    let losses = match &mut remaining {
+        Some(spec) => detach_lost_excluded_disks(worker, spec),
+        None => Vec::new(),
+    };
     let mut plan = plan_restore(&host, &source, remaining.as_ref(), options)?;
-    plan.warnings.extend(losses.unwrap_or_default());
+    plan.warnings.extend(losses);
     if let DiskLocation::OtherNode(needed_bytes) = location {
         for (index, fill) in &mut plan.fills {
             let bytes = needed_bytes.get(index).copied().unwrap_or(chains[index].size.0);
@@ -115,7 +109,7 @@ fn restore_with(
             worker,
             &host,
             plan,
-            |spec| firmware.replace_firmware(worker, spec),
+            |new| firmware.replace_firmware(worker, new),
             final_state,
         );
     };
@@ -123,11 +117,9 @@ fn restore_with(
 
     // When the VM starts, libvirt runs peerage's hook, which takes the VM's lock. So release it.
     drop(locked_vm);
-    if options.start && !worker.context.is_dry_run {
-        let started = worker.hypervisor.start(&id.uuid);
-        if let Err(why) = started {
-            fail!(Failed, "{} was restored, but it did not start: {why}", details.name);
-        }
+    let should_start = options.start && !worker.context.is_dry_run;
+    if should_start && let Err(why) = worker.hypervisor.start(&id.uuid) {
+        fail!(Failed, "{} was restored, but it did not start: {why}", details.name);
     }
     Ok(VmDetails { running: options.start, ..details })
 }
@@ -186,10 +178,22 @@ fn replace_vm(
     mut plan: Plan,
     firmware: StateFiles,
 ) -> Result<VmDetails> {
-    let old_disks = replaced_disks(worker, current, &plan.spec);
-    let OldDisks { disks_to_delete, unavailable_disks, warnings } =
-        activate_old_disks(worker, current, old_disks);
-    plan.warnings.extend(warnings);
+    let mut disks_to_delete = Vec::new();
+    let mut kept_volumes = Vec::new();
+    let mut replaced_disks = garbage_disks(current, Some(&plan.spec));
+    // A lost disk is a reason to restore, and would fail the checks that precede a deletion.
+    replaced_disks.retain(|disk| !is_lost(worker, &current.id, disk));
+    for disk in replaced_disks {
+        match worker.driver(&disk.chain.volume).activate() {
+            Ok(()) => disks_to_delete.push(disk),
+            // Its storage may only be unmounted.
+            Err(why) => {
+                warn!(vm = %current.id, volume = disk.path(), error = %why, "old volume kept");
+                plan.warnings.push(format!("the old volume {} is not deleted: {why}", disk.path()));
+                kept_volumes.push(disk.volume_id());
+            }
+        }
+    }
     check_spec(&worker.state, Some(current), &plan.spec, None)?;
     check_deletable(worker, &current.id, &disks_to_delete)?;
     space::check_plan(worker, &mut plan, Some(current))?;
@@ -197,46 +201,13 @@ fn replace_vm(
         return plan_details(&plan, None);
     }
 
-    for warning in &plan.warnings {
-        worker.channel.warn(warning);
-    }
+    worker.channel.warn_all(&plan.warnings);
     let mut transaction =
         Transaction::begin(worker, Some(current), plan, host.capabilities.qemu_user)?;
-    transaction.kept_volumes = unavailable_disks.iter().map(|disk| disk.volume_id()).collect();
+    transaction.kept_volumes = kept_volumes;
     // The firmware files are only staged here. They replace the VM's files after the commit.
     let restored_spec = transaction.run(|spec| firmware.stage(worker, spec))?;
     Ok(restored_spec.to_details())
-}
-
-/// Returns the current disks that the restored VM no longer uses. A lost disk is a reason to
-/// restore, so it is left out here: it would fail the checks that precede a deletion.
-fn replaced_disks<'s>(worker: &Worker, current: &'s VmSpec, restored: &VmSpec) -> Vec<&'s Disk> {
-    let mut disks = Vec::new();
-    for disk in &current.disks {
-        let is_replaced = restored.disk_on(&disk.volume_id()).is_none();
-        if is_replaced && !is_lost(worker, &current.id, disk) {
-            disks.push(disk);
-        }
-    }
-    disks
-}
-
-/// Makes each disk's volume ready to be read, and sorts the disks by whether that succeeds.
-fn activate_old_disks<'s>(worker: &Worker, current: &VmSpec, disks: Vec<&'s Disk>) -> OldDisks<'s> {
-    let mut warnings = Vec::new();
-    let mut disks_to_delete = Vec::new();
-    let mut unavailable_disks = Vec::new();
-    for disk in disks {
-        match worker.driver(&disk.chain.volume).activate() {
-            Ok(()) => disks_to_delete.push(disk),
-            Err(why) => {
-                warn!(vm = %current.id, volume = disk.path(), error = %why, "old volume kept");
-                warnings.push(format!("the old volume {} is not deleted: {why}", disk.path()));
-                unavailable_disks.push(disk);
-            }
-        }
-    }
-    OldDisks { disks_to_delete, unavailable_disks, warnings }
 }
 
 /// Returns whether a disk's volume is known to be missing, on a storage that is available.

@@ -12,7 +12,7 @@ use peerage_vm::container::tar::{ACL_ACCESS, ACL_DEFAULT};
 use rustix::fs::{FileType, XattrFlags, fgetxattr, fsetxattr};
 use rustix::io::Errno;
 
-use super::walk::{ATTRIBUTE_BYTES_MAX, shown};
+use super::walk::{ATTRIBUTE_BYTES_MAX, break_if, shown};
 use crate::container::Root;
 use crate::error::AtPath as _;
 
@@ -22,7 +22,7 @@ impl Root {
         let mut is_found = false;
         self.visit_acls(|_, _, acl| {
             is_found = IdMap::has_several_ids(acl);
-            Ok(if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+            Ok(break_if(is_found))
         })?;
         Ok(is_found)
     }
@@ -37,11 +37,11 @@ impl Root {
         let mut is_found = false;
         self.walk(|node| {
             is_found = self.id_map.is_high_owner(node.status.st_uid, node.status.st_gid);
-            Ok(if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+            Ok(break_if(is_found))
         })?;
         self.visit_acls(|_, _, acl| {
             is_found |= self.id_map.has_high_id(&mut acl.to_vec());
-            Ok(if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+            Ok(break_if(is_found))
         })?;
         Ok(is_found)
     }

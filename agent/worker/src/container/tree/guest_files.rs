@@ -33,21 +33,21 @@ impl Root {
     /// Opens a path, unless it does not exist.
     fn open(&self, path: &str, flags: OFlags) -> Result<Option<OwnedFd>> {
         let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        let mut attempts = std::iter::repeat_with(|| {
-            openat2(&self.dir, path, flags | OFlags::CLOEXEC, Mode::empty(), resolve)
-        })
-        .take(ATTEMPTS_MAX);
-        match attempts.find(|opened| !matches!(opened, Err(Errno::AGAIN))) {
-            Some(Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP)) => Ok(None),
-            opened => opened.unwrap_or(Err(Errno::AGAIN)).map(Some).at(shown(path.as_bytes())),
+        for _ in 0..ATTEMPTS_MAX {
+            match openat2(&self.dir, path, flags | OFlags::CLOEXEC, Mode::empty(), resolve) {
+                Err(Errno::AGAIN) => {}
+                Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(None),
+                opened => return opened.map(Some).at(shown(path.as_bytes())),
+            }
         }
+        Err(Errno::AGAIN).at(shown(path.as_bytes()))
     }
 
+    /// Returns the host's IDs for the container's root.
     fn root_ids(&self) -> (Option<Uid>, Option<Gid>) {
-        (
-            Some(Uid::from_raw(self.id_map.root_user())),
-            Some(Gid::from_raw(self.id_map.root_group())),
-        )
+        let user = Uid::from_raw(self.id_map.root_user());
+        let group = Gid::from_raw(self.id_map.root_group());
+        (Some(user), Some(group))
     }
 
     /// Opens a directory, and creates it and its parents if they are missing.
@@ -57,14 +57,14 @@ impl Root {
         }
         let (parent, name) = split(path);
         let parent = self.provide_dir(parent)?;
-        let create = || {
-            mkdirat(&parent, name, if name == ".ssh" { 0o700 } else { 0o755 }.into())?;
-            let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            let dir = openat(&parent, name, flags, Mode::empty())?;
-            let (user, group) = self.root_ids();
-            fchown(&dir, user, group).map(|()| dir)
-        };
-        create().at(shown(path.as_bytes()))
+        let shown_path = shown(path.as_bytes());
+        let mode = if name == ".ssh" { 0o700 } else { 0o755 };
+        mkdirat(&parent, name, mode.into()).at(&shown_path)?;
+        let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let dir = openat(&parent, name, flags, Mode::empty()).at(&shown_path)?;
+        let (user, group) = self.root_ids();
+        fchown(&dir, user, group).at(&shown_path)?;
+        Ok(dir)
     }
 
     /// Has `create` make the temporary file in the directory of `path`, and renames that.
@@ -75,12 +75,10 @@ impl Root {
     ) -> Result<()> {
         let (parent, name) = split(path);
         let dir = self.provide_dir(parent)?;
-        let replace = || -> std::io::Result<()> {
-            unlink_if_exists(&dir, TEMPORARY)?;
-            create(&dir, name)?;
-            rename_durably_at(dir.as_fd(), TEMPORARY.as_ref(), name.as_ref())
-        };
-        replace().at(shown(path.as_bytes()))
+        let shown_path = shown(path.as_bytes());
+        unlink_if_exists(&dir, TEMPORARY).at(&shown_path)?;
+        create(&dir, name).at(&shown_path)?;
+        rename_durably_at(dir.as_fd(), TEMPORARY.as_ref(), name.as_ref()).at(&shown_path)
     }
 }
 
@@ -126,13 +124,11 @@ impl GuestFiles for Root {
             let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
             let mut file = File::from(openat(dir, TEMPORARY, flags, 0o600.into())?);
             file.write_all(contents)?;
+            // A file that is replaced keeps its owner and its mode.
             match statat(dir, name, AtFlags::SYMLINK_NOFOLLOW) {
                 Ok(old) if FileType::from_raw_mode(old.st_mode) == FileType::RegularFile => {
-                    fchown(
-                        &file,
-                        Some(Uid::from_raw(old.st_uid)),
-                        Some(Gid::from_raw(old.st_gid)),
-                    )?;
+                    let user = Uid::from_raw(old.st_uid);
+                    fchown(&file, Some(user), Some(Gid::from_raw(old.st_gid)))?;
                     fchmod(&file, (old.st_mode & 0o777).into())?;
                 }
                 _ => {

@@ -25,9 +25,14 @@ struct Packer<'p, W> {
     /// What an error calls the output.
     destination: &'p str,
     on_progress: &'p mut dyn FnMut(u64) -> Result<()>,
-    /// The first path of each file whose other names are still to come, and their number.
-    links: HashMap<(u64, u64), (Vec<u8>, u64)>,
+    /// The files whose other names are still to come, by their device and their inode.
+    links: HashMap<(u64, u64), HardLinks>,
     buffer: Vec<u8>,
+}
+
+struct HardLinks {
+    first_path: Vec<u8>,
+    remaining: u64,
 }
 
 impl Root {
@@ -102,13 +107,16 @@ impl<W: Write> Packer<'_, W> {
         }
         match self.links.entry((status.st_dev, status.st_ino)) {
             MapEntry::Vacant(slot) => {
-                slot.insert((node.path.to_vec(), node.link_count() - 1));
+                slot.insert(HardLinks {
+                    first_path: node.path.to_vec(),
+                    remaining: node.link_count() - 1,
+                });
                 None
             }
-            MapEntry::Occupied(slot) if slot.get().1 == 1 => Some(slot.remove().0),
+            MapEntry::Occupied(slot) if slot.get().remaining == 1 => Some(slot.remove().first_path),
             MapEntry::Occupied(mut slot) => {
-                slot.get_mut().1 -= 1;
-                Some(slot.get().0.clone())
+                slot.get_mut().remaining -= 1;
+                Some(slot.get().first_path.clone())
             }
         }
     }

@@ -2,15 +2,15 @@
 //!
 //! It follows no link, and makes no device: an unprivileged container could open one of the host's.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt as _;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 
 use nix::unistd::{Group, User};
-use peerage_guest::vm::printable;
+use peerage_guest::vm::{VmError, VmErrorKind, printable};
 use peerage_vm::container::tar::{
     AccountKind, Entry, EntryKind, Extent, TarReader, components, is_kept_attribute,
 };
@@ -23,7 +23,7 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-use super::walk::{check_depth, shown};
+use super::walk::{ATTRIBUTE_BYTES_MAX, attribute_names, check_depth, shown};
 use crate::channel::Channel;
 use crate::channel::frame_reader::FrameReader;
 use crate::container::Root;
@@ -60,6 +60,9 @@ struct OpenDir {
     dir: OwnedFd,
     entry: Option<Entry>,
 }
+
+/// The result of the system call that creates an entry, with the open file if that is a regular one.
+type Created = rustix::io::Result<Option<File>>;
 
 struct Unpacker<'u> {
     root: &'u Root,
@@ -133,19 +136,19 @@ impl Root {
 
     /// Deletes all of its files.
     pub(crate) fn clear(&self) -> Result<()> {
-        let path = format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&self.dir));
-        for entry in std::fs::read_dir(path).at(shown(b""))? {
+        let path = format!("/proc/self/fd/{}", self.dir.as_raw_fd());
+        for entry in fs::read_dir(path).at(shown(b""))? {
             let entry = entry.at(shown(b""))?;
             // Neither call follows a link.
             let removed = match entry.file_type() {
-                Ok(file_type) if file_type.is_dir() => std::fs::remove_dir_all(entry.path()),
-                _ => std::fs::remove_file(entry.path()),
+                Ok(file_type) if file_type.is_dir() => fs::remove_dir_all(entry.path()),
+                _ => fs::remove_file(entry.path()),
             };
             removed.at(shown(entry.file_name().as_encoded_bytes()))?;
         }
         // New files would inherit a default ACL.
-        let mut buffer = vec![0; super::walk::ATTRIBUTE_BYTES_MAX];
-        for name in super::walk::attribute_names(&self.dir, &mut buffer).at(shown(b""))? {
+        let mut buffer = vec![0; ATTRIBUTE_BYTES_MAX];
+        for name in attribute_names(&self.dir, &mut buffer).at(shown(b""))? {
             if is_kept_attribute(name.as_bytes()) {
                 rustix::fs::fremovexattr(&self.dir, &name).at(shown(b""))?;
             }
@@ -181,7 +184,9 @@ impl Unpacker<'_> {
         let Some(names) = self.locate(&entry.path)? else { return Ok(()) };
         if entry.kind == EntryKind::Device {
             // The engine mounts its own /dev over that of the image.
-            self.skipped_devices += u64::from(names.first() != Some(&&b"dev"[..]));
+            if names.first().is_none_or(|first| *first != b"dev") {
+                self.skipped_devices += 1;
+            }
             return Ok(());
         }
 
@@ -191,7 +196,7 @@ impl Unpacker<'_> {
             return Ok(());
         }
         let Some((name, parents)) = names.split_last() else {
-            return Err(self.refuse(&entry.path));
+            return Err(self.escape_error(&entry.path));
         };
         self.enter(parents, &entry.path)?;
         let mut created = self.create(name, entry);
@@ -215,8 +220,8 @@ impl Unpacker<'_> {
     /// Returns the names that lead to a path of the archive, unless it is outside the root.
     fn locate<'p>(&mut self, path: &'p [u8]) -> Result<Option<Vec<&'p [u8]>>> {
         let names = components(path);
-        if names.contains(&&b".."[..]) {
-            return Err(self.refuse(path));
+        if names.iter().any(|name| *name == b"..") {
+            return Err(self.escape_error(path));
         }
         if self.layout == Layout::Image
             && let Some(first) = names.first()
@@ -233,8 +238,8 @@ impl Unpacker<'_> {
         })
     }
 
-    fn refuse(&self, path: &[u8]) -> peerage_guest::vm::VmError {
-        peerage_guest::vm::VmErrorKind::Invalid.error(format_args!(
+    fn escape_error(&self, path: &[u8]) -> VmError {
+        VmErrorKind::Invalid.error(format_args!(
             "{} has the path {:?}, which leads out of its directory or through a link: pack the root \
              file system again with tar",
             self.archive_name,
@@ -264,7 +269,7 @@ impl Unpacker<'_> {
 
     fn open_dir(&self, parent: BorrowedFd<'_>, name: &[u8], path: &[u8]) -> Result<OwnedFd> {
         match openat(parent, name, DIR_FLAGS, Mode::empty()) {
-            Err(Errno::LOOP | Errno::NOTDIR) => Err(self.refuse(path)),
+            Err(Errno::LOOP | Errno::NOTDIR) => Err(self.escape_error(path)),
             opened => opened.at(shown(path)),
         }
     }
@@ -279,8 +284,8 @@ impl Unpacker<'_> {
         Ok(())
     }
 
-    /// Creates anything but a directory in the current one, and returns a regular file.
-    fn create(&mut self, name: &[u8], entry: &Entry) -> Result<rustix::io::Result<Option<File>>> {
+    /// Creates anything but a directory in the current one. The outer error refuses the archive.
+    fn create(&mut self, name: &[u8], entry: &Entry) -> Result<Created> {
         if let EntryKind::HardLink(target) = &entry.kind {
             return self.link(name, target);
         }
@@ -299,10 +304,10 @@ impl Unpacker<'_> {
         })
     }
 
-    fn link(&mut self, name: &[u8], target: &[u8]) -> Result<rustix::io::Result<Option<File>>> {
+    fn link(&mut self, name: &[u8], target: &[u8]) -> Result<Created> {
         let names = self.locate(target)?.unwrap_or_default();
         let Some((target_name, parents)) = names.split_last() else {
-            return Err(self.refuse(target));
+            return Err(self.escape_error(target));
         };
         let mut dir = self.root.dir.try_clone().at(shown(target))?;
         for parent in parents {

@@ -1,4 +1,4 @@
-//! Visits the files of a root file system, and has the tasks that need no more than that.
+//! Visits the files of a root file system, to measure them or to remove what must not be there.
 
 use std::ffi::{CStr, CString};
 use std::ops::ControlFlow;
@@ -48,7 +48,7 @@ impl Node<'_> {
         u64::from(self.status.st_nlink)
     }
 
-    /// Returns the space that the file takes on a storage that does not compress, as ZFS does.
+    /// Returns the space that the file would take without the compression of a storage such as ZFS.
     fn uncompressed_bytes(&self) -> Result<u64> {
         let allocated = self.status.st_blocks as u64 * BLOCK_BYTES;
         let size = self.status.st_size as u64;
@@ -72,6 +72,10 @@ impl Node<'_> {
             Err(error) => Err(error).at(shown(self.path)),
         }
     }
+}
+
+pub(super) fn break_if(is_done: bool) -> ControlFlow<()> {
+    if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
 }
 
 /// Returns a path as a message shows it.
@@ -150,11 +154,7 @@ impl Root {
             // Each name of a file counts for its share.
             let names = if node.file_type() == FileType::Directory { 1 } else { node.link_count() };
             bytes += node.uncompressed_bytes()? / names.max(1);
-            Ok(if started.elapsed() > limit {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
-            })
+            Ok(break_if(started.elapsed() > limit))
         })?;
         Ok(bytes)
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use peerage_engines::RunState;
 use peerage_guest::vm::failover::{DueWork, WantedState};
-use peerage_guest::vm::{MigrationPhase, MigrationState, VmErrorKind, VmId};
+use peerage_guest::vm::{MigrationPhase, MigrationState, VmError, VmErrorKind, VmId};
 use peerage_vm::Result;
 use peerage_vm::failover::{
     FAILURES_MAX, Goal, Intent, LeaseRecord, LocalCopy, LockspaceState, Protection, VmSummary,
@@ -47,6 +47,13 @@ pub(super) struct Subject<'a> {
     pub(super) migration: Option<&'a MigrationState>,
     /// How long its record has been unchanged.
     pub(super) record_age: Duration,
+}
+
+/// A step that has failed.
+pub(super) struct Failure {
+    intent: Intent,
+    error: VmError,
+    failed_at: Instant,
 }
 
 /// What the agent learns of an intent.
@@ -94,9 +101,9 @@ impl Supervisor<'_> {
         intent: Intent,
         step: impl FnOnce(&Self) -> Result<Outcome>,
     ) -> Outcome {
-        let last_failure = self.failures.get(id).filter(|(failed, ..)| *failed == intent);
-        if let Some((_, error, at)) = last_failure
-            && at.elapsed() < RETRY_INTERVAL
+        let last_failure = self.failures.get(id).filter(|failure| failure.intent == intent);
+        if let Some(Failure { error, failed_at, .. }) = last_failure
+            && failed_at.elapsed() < RETRY_INTERVAL
         {
             return Outcome::problem(error.message.clone());
         }
@@ -108,10 +115,11 @@ impl Supervisor<'_> {
             // Another process is working on the VM.
             Err(error) if error.kind == VmErrorKind::Busy => Outcome::default(),
             Err(error) => {
-                if last_failure.is_none_or(|(_, last, _)| *last != error) {
+                if last_failure.is_none_or(|last| last.error != error) {
                     warn!(vm = %id, ?intent, %error, "a step of failover has failed");
                 }
-                self.failures.insert(id.clone(), (intent, error.clone(), Instant::now()));
+                let failure = Failure { intent, error: error.clone(), failed_at: Instant::now() };
+                self.failures.insert(id.clone(), failure);
                 Outcome::problem(error.message)
             }
         }
@@ -128,20 +136,20 @@ impl Supervisor<'_> {
             Intent::Withdraw => {
                 let _lock = worker.state.lock(vm.id, LockMode::Shared, Duration::ZERO)?;
                 if self.protected_spec(vm.id)?.is_none() {
-                    self.open(vm)?.write(&record.withdrawn())?;
+                    self.open_lease(vm)?.write(&record.withdrawn())?;
                 }
             }
             Intent::Disarm => {
-                let lease = self.open(vm)?;
-                self.write_if_current(&lease, record, &record.claimed(&lease.host, None))?;
+                let lease = self.open_lease(vm)?;
+                Self::write_if_current(&lease, record, &record.claimed(&lease.host, None))?;
                 info!(vm = %vm.id, "failover disarmed");
             }
             Intent::Refresh => {
-                let lease = self.open(vm)?;
+                let lease = self.open_lease(vm)?;
                 let owner = lease.host.clone();
                 let summary = vm.spec.map(VmSummary::of).unwrap_or_default();
                 let next = LeaseRecord { owner, vm: summary, ..record.successor() };
-                self.write_if_current(&lease, record, &next)?;
+                Self::write_if_current(&lease, record, &next)?;
             }
             Intent::Pursue(goal) => {
                 if goal == Goal::Arm
@@ -150,14 +158,14 @@ impl Supervisor<'_> {
                     check_spec(&worker.state, None, spec, None)?;
                     check_storage(worker, &self.dir)?;
                 }
-                if let Progress::Waiting(why) = self.open(vm)?.advance(goal)? {
+                if let Progress::Waiting(why) = self.open_lease(vm)?.advance(goal)? {
                     return Ok(Outcome::problem(format!(
                         "its node lacks the lease, because {why}"
                     )));
                 }
             }
             Intent::Release => {
-                let lease = self.open(vm)?;
+                let lease = self.open_lease(vm)?;
                 // A takeover or a migration may have taken the record since it was observed.
                 if lease.record()?.as_ref() == Some(record) {
                     lease.release()?;
@@ -166,15 +174,13 @@ impl Supervisor<'_> {
             Intent::Standby => self.stand_by(vm)?,
             Intent::Settle(input) => {
                 // A takeover that has the lease discards the copy itself.
-                drop(self.open(vm)?);
+                drop(self.open_lease(vm)?);
                 if let Some(state) = vm.migration {
                     self.end_stale_qemu(vm, state)?;
                     let remaining =
                         migration::settle(worker, |_| &VmHandover, &state.id, &state.peer, input)?;
-                    return Ok(Outcome {
-                        due: None,
-                        problem: remaining.and_then(|left| left.problem),
-                    });
+                    let problem = remaining.and_then(|state| state.problem);
+                    return Ok(Outcome { due: None, problem });
                 }
             }
         }
@@ -201,23 +207,18 @@ impl Supervisor<'_> {
         Ok(())
     }
 
-    fn open(&self, vm: &Subject<'_>) -> Result<Lease> {
+    fn open_lease(&self, vm: &Subject<'_>) -> Result<Lease> {
         Lease::open(&self.worker.state, vm.lockspace, vm.id, Duration::ZERO)
     }
 
     /// Writes `next`, unless another process of this host has replaced `seen` meanwhile.
-    fn write_if_current(
-        &self,
-        lease: &Lease,
-        seen: &LeaseRecord,
-        next: &LeaseRecord,
-    ) -> Result<()> {
+    fn write_if_current(lease: &Lease, seen: &LeaseRecord, next: &LeaseRecord) -> Result<()> {
         if lease.record()?.as_ref() == Some(seen) { lease.write(next) } else { Ok(()) }
     }
 
     /// Reads a VM's spec again, if it has failover.
     fn protected_spec(&self, id: &VmId) -> Result<Option<VmSpec>> {
-        let spec = self.worker.state.read(id)?.and_then(|record| record.spec);
+        let spec = self.worker.state.read_spec(id)?;
         Ok(spec.filter(|spec| spec.failover.is_some()))
     }
 
@@ -262,7 +263,7 @@ impl Supervisor<'_> {
         if !marks.has(vm.id, Flag::Stopped)? {
             return Ok(false);
         }
-        let lease = self.open(vm)?;
+        let lease = self.open_lease(vm)?;
         if marks.has(vm.id, Flag::Stopped)? {
             lease::record_end(&lease, spec)?;
         }
@@ -279,7 +280,7 @@ impl Supervisor<'_> {
         if record.protection == Protection::Off {
             if is_removed && vm.record_age >= FORGET_DELAY {
                 // Another node may be recovering the VM from the disks that were kept.
-                let lease = self.open(vm)?;
+                let lease = self.open_lease(vm)?;
                 if lease.record()?.as_ref() == Some(record) {
                     vm.lockspace.forget(vm.id, record.sequence)?;
                 }
@@ -289,7 +290,11 @@ impl Supervisor<'_> {
 
         let uptime = self.running_since.get(vm.id).map(Instant::elapsed).unwrap_or_default();
         if record.failures > 0 && uptime.min(vm.record_age) >= STABLE_AFTER {
-            self.write_if_current(&self.open(vm)?, record, &record.with_wanted(record.wanted))?;
+            Self::write_if_current(
+                &self.open_lease(vm)?,
+                record,
+                &record.with_wanted(record.wanted),
+            )?;
         }
         if let Some(spec) = vm.spec {
             lease_storage(spec)?;

@@ -1,4 +1,4 @@
-//! What a host has, apart from its leases.
+//! The VMs of this host, as its state directory and its QEMU processes show them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,9 +24,10 @@ impl LocalVms {
         let mut specs = BTreeMap::new();
         let mut unsettled = BTreeSet::new();
         for id in state.list(RECORD_EXTENSION)? {
-            match state.read(&id).ok().flatten().and_then(|record| record.spec) {
-                Some(spec) => drop(specs.insert(id, spec)),
-                None => drop(unsettled.insert(id)),
+            if let Ok(Some(spec)) = state.read_spec(&id) {
+                specs.insert(id, spec);
+            } else {
+                unsettled.insert(id);
             }
         }
         let migrations = migration_journal::list(state)?;
@@ -35,10 +36,8 @@ impl LocalVms {
 
     /// Returns where the protected VMs on the storage with this ID are, if it has any.
     pub(super) fn dir_of(&self, storage: &str) -> Option<&StorageDir> {
-        self.specs
-            .values()
-            .filter_map(storage_of)
-            .find(|dir| dir.storage.as_deref() == Some(storage))
+        let mut dirs = self.specs.values().filter_map(storage_of);
+        dirs.find(|dir| dir.storage.as_deref() == Some(storage))
     }
 
     pub(super) fn locking_migration(&self, id: &VmId) -> Option<&MigrationState> {

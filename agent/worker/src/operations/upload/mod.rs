@@ -35,7 +35,7 @@ use self::staging::{Partial, Staging};
 use self::unpack::{Payload, Workspace, unpack};
 use super::image_privacy::local_qemu_user;
 use super::images::uninspected;
-use crate::error::AtPath as _;
+use crate::error::{AtPath as _, undo_failed};
 use crate::storage::files::IfMissing;
 use crate::storage::qemu_img::ForeignDisk;
 use crate::storage::{chain, dependents, files, image_files, locations, space};
@@ -72,10 +72,7 @@ pub(crate) fn receive(
         warn!(%image, error = %why, "cannot clean up after the upload");
         // Once the image is stored, a failed cleanup is left to a recovery.
         if let Err(cause) = &stored {
-            fail!(
-                Interrupted,
-                "{cause}; undoing the operation has failed too, and will be retried: {why}"
-            );
+            return Err(undo_failed(cause, &why));
         }
     }
     stored
@@ -97,10 +94,11 @@ impl<'a> Upload<'a> {
         let likely = match Destination::new(worker, &order.storage, &name.likely_name()) {
             // The storage may hold only one of the other kinds.
             Err(error) if !is_format_known => {
-                let of =
-                    |format| Destination::new(worker, &order.storage, &name.stored_name(format));
                 let formats = [ImageFormat::Qcow2, ImageFormat::Iso, ImageFormat::Rootfs];
-                formats.into_iter().find_map(|format| of(format).ok()).ok_or(error)?
+                let mut names = formats.into_iter().map(|format| name.stored_name(format));
+                let found =
+                    names.find_map(|name| Destination::new(worker, &order.storage, &name).ok());
+                found.ok_or(error)?
             }
             likely => likely?,
         };
@@ -142,8 +140,7 @@ impl<'a> Upload<'a> {
 
         let mut sha256 = Some(payload.sha256.clone());
         if !order.is_verbatim {
-            let is_fixed_vhd = self.remove_vhd_footer(&output, &payload)?;
-            if is_fixed_vhd {
+            if self.remove_vhd_footer(&output, &payload)? {
                 sha256 = None;
             }
             self.check_length(&output, &payload)?;
@@ -241,6 +238,7 @@ impl<'a> Upload<'a> {
         self.publish_as(staging, partial, &name, sha256)
     }
 
+    /// Like [`Self::publish`], under the given name.
     fn publish_as(
         &self,
         staging: &mut Staging<'_>,

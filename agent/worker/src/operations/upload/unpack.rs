@@ -10,7 +10,6 @@ use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt as _;
-use std::thread;
 
 use data_encoding::HEXLOWER;
 use landlock::{ABI, Access as _, AccessFs, Ruleset, RulesetAttr as _, RulesetError};
@@ -25,6 +24,7 @@ use super::{check_limit, unusable};
 use crate::channel::Channel;
 use crate::error::AtPath as _;
 use crate::storage::{decoders, space};
+use crate::worker::on_own_thread;
 
 /// Maximum number of nested archives and compressions, as in a compressed disk in an OVA in a zip.
 const DEPTH_MAX: usize = 4;
@@ -85,7 +85,7 @@ pub(super) struct Unpacker<'a> {
 
 /// Reads `input` to its end on a confined thread.
 pub(super) fn unpack(workspace: Workspace<'_>, input: &mut (impl Read + Send)) -> Result<Payload> {
-    let run = || {
+    on_own_thread(|| {
         deny_all_files().map_err(|error| VmErrorKind::Failed.error(error))?;
         let unpacker = Unpacker {
             workspace,
@@ -96,9 +96,7 @@ pub(super) fn unpack(workspace: Workspace<'_>, input: &mut (impl Read + Send)) -
             is_spool_used: Cell::default(),
         };
         unpacker.run(input)
-    };
-    thread::scope(|scope| scope.spawn(run).join())
-        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }
 
 /// Leaves this thread only the files that are already open, where the kernel has Landlock.

@@ -170,10 +170,8 @@ impl StorageDriver for ZfsDriver<'_> {
         if !zfs::exists(&volume)? {
             return Ok(None);
         }
-        spec_volume::read(
-            ZfsDriver { volume: &volume }.open_device(OFlags::RDONLY)?,
-            &volume.path(),
-        )
+        let device = ZfsDriver { volume: &volume }.open_device(OFlags::RDONLY)?;
+        spec_volume::read(device, &volume.path())
     }
 
     fn remove_spec_copy(&self, vm: &VmId) -> Result<()> {

@@ -1,7 +1,5 @@
 //! Confines qemu-img and qemu-nbd with Landlock, so that an image cannot lead them to other files.
 
-use std::thread;
-
 use landlock::{
     ABI, Access as _, AccessFs, PathBeneath, Ruleset, RulesetAttr as _, RulesetCreatedAttr as _,
     RulesetError, path_beneath_rules,
@@ -9,6 +7,7 @@ use landlock::{
 use peerage_vm::Result;
 
 use super::{Exit, FileAccess, Program, QemuImg};
+use crate::worker::on_own_thread;
 
 /// What any program needs to start.
 pub(crate) const SYSTEM_PATHS: [&str; 6] =
@@ -22,16 +21,14 @@ impl QemuImg {
     /// Runs the program under Landlock. Landlock binds a thread and the processes that it starts,
     /// so the program is started from a thread of its own.
     pub(super) fn run_confined(&self, arguments: &[&str]) -> Result<Exit> {
-        let run = || {
+        on_own_thread(|| {
             self.restrict_thread().map_err(|error| self.failed(error))?;
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()
                 .map_err(|error| self.failed(error))?;
             runtime.block_on(self.supervise(arguments))
-        };
-        thread::scope(|scope| scope.spawn(run).join())
-            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
     }
 
     /// Limits this thread to the system's files, the socket directory and the passed files.
@@ -40,10 +37,8 @@ impl QemuImg {
         let mut rules =
             rules.add_rules(path_beneath_rules(SYSTEM_PATHS, AccessFs::from_read(ABI::V3)))?;
         // QEMU probes for OFD locks on /dev/null.
-        rules = rules.add_rules(path_beneath_rules(
-            ["/dev/null"],
-            AccessFs::ReadFile | AccessFs::WriteFile,
-        ))?;
+        let read_write = AccessFs::ReadFile | AccessFs::WriteFile;
+        rules = rules.add_rules(path_beneath_rules(["/dev/null"], read_write))?;
         if self.resolves_names {
             rules = rules.add_rules(path_beneath_rules(RESOLVER_PATHS, AccessFs::ReadFile))?;
         }
@@ -54,9 +49,7 @@ impl QemuImg {
 
         for (file, access) in &self.files {
             let rights = match access {
-                FileAccess::ReadWrite => {
-                    AccessFs::ReadFile | AccessFs::WriteFile | AccessFs::Truncate
-                }
+                FileAccess::ReadWrite => read_write | AccessFs::Truncate,
                 FileAccess::ReadOnly => AccessFs::ReadFile.into(),
             };
             rules = rules.add_rule(PathBeneath::new(file, rights))?;
