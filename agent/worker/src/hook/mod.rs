@@ -118,7 +118,7 @@ fn used_disks<'s>(spec: &'s VmSpec, domain: &Domain) -> Vec<&'s Disk> {
 
 /// Checks the host's devices against the allowlist and the hardware as they are now.
 fn check_devices(state: &StateDir, spec: &VmSpec, domain: &Domain) -> Result<()> {
-    if !domain.devices.has_named() {
+    if !domain.devices.has_named_device() {
         return Ok(());
     }
     let mappings = read_devices(&state.0).map_err(|why| VmErrorKind::NotAllowed.error(why))?;

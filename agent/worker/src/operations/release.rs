@@ -137,7 +137,7 @@ fn check_independent(vm: &Vm, domain: &Domain) -> Result<()> {
         );
     }
     let has_tag = domain.ports.iter().any(|port| port.nic.tag.is_some());
-    if has_tag || domain.devices.has_named() {
+    if has_tag || domain.devices.has_named_device() {
         fail!(
             Refused,
             "{name} has a VLAN tag or a host device, which only peerage sets up: remove that with \

@@ -41,7 +41,7 @@ pub(crate) fn definition_warning(
     spec: &VmSpec,
     defined: &DomainDevices,
 ) -> Option<String> {
-    if !defined.has_named() {
+    if !defined.has_named_device() {
         return None;
     }
     let checked = read_addresses(worker.system.root()).and_then(|inventory| {

@@ -11,14 +11,14 @@ pub const MEMBERS_MAX: usize = 10_000;
 pub const TAR_HEADER_BYTES_MAX: u64 = 8 << 20;
 
 /// A reader that fails once a budget of bytes, which its owner can renew, is used up.
-pub struct Budgeted<'a> {
+pub struct BudgetedReader<'a> {
     /// The source of the bytes.
     pub input: &'a mut dyn Read,
     /// How many more bytes may be read.
     pub budget: &'a Cell<u64>,
 }
 
-impl Read for Budgeted<'_> {
+impl Read for BudgetedReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.input.read(buffer)?;
         let Some(remaining) = self.budget.get().checked_sub(length as u64) else {

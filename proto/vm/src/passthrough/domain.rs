@@ -121,7 +121,7 @@ impl DomainDevices {
     }
 
     /// Returns whether it has a device that peerage has added.
-    pub fn has_named(&self) -> bool {
+    pub fn has_named_device(&self) -> bool {
         !self.declared.is_empty() || self.pci.iter().any(|hostdev| hostdev.name.is_some())
     }
 

@@ -5,7 +5,7 @@ use std::io::{self, BufReader, Read};
 
 use deflate64::Deflate64Decoder;
 use flate2::bufread::DeflateDecoder;
-use peerage_vm::archive::tar_limits::{Budgeted, MEMBERS_MAX, TAR_HEADER_BYTES_MAX};
+use peerage_vm::archive::tar_limits::{BudgetedReader, MEMBERS_MAX, TAR_HEADER_BYTES_MAX};
 use peerage_vm::{Result, fail};
 use rawzip::{CompressionMethod, RECOMMENDED_BUFFER_SIZE, ZipArchive};
 use tar::EntryType;
@@ -18,7 +18,7 @@ impl Unpacker<'_> {
     pub(super) fn read_tar(&self, input: &mut dyn Read, depth: usize) -> Result<()> {
         let damaged = |error: io::Error| self.damaged(error);
         let budget = Cell::new(TAR_HEADER_BYTES_MAX);
-        let mut archive = tar::Archive::new(Budgeted { input, budget: &budget });
+        let mut archive = tar::Archive::new(BudgetedReader { input, budget: &budget });
         for member in archive.entries().map_err(damaged)? {
             let mut member = member.map_err(damaged)?;
             self.count_member()?;

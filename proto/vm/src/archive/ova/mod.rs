@@ -15,7 +15,7 @@ use self::members::{Chunks, Digests, Members, has_extension, is_sidecar, name_of
 use super::clusters::ClusterSink;
 use super::gzip::gzip;
 use super::input::peek;
-use super::tar_limits::{Budgeted, TAR_HEADER_BYTES_MAX};
+use super::tar_limits::{BudgetedReader, TAR_HEADER_BYTES_MAX};
 use super::vmdk::VmdkReader;
 use crate::image::content::Packing;
 use crate::import::ovf::DESCRIPTOR_BYTES_MAX;
@@ -40,7 +40,7 @@ impl Ova {
     /// The archive is damaged or incomplete.
     pub fn read_descriptor(&mut self, input: &mut dyn Read) -> io::Result<Option<String>> {
         let budget = Cell::new(0);
-        let mut archive = tar::Archive::new(Budgeted { input, budget: &budget });
+        let mut archive = tar::Archive::new(BudgetedReader { input, budget: &budget });
         let mut members = Members::new(archive.entries()?, &budget, &mut self.digests)?;
         while let Some(member) = &members.current {
             let size = member.entry.size();
@@ -71,7 +71,7 @@ impl Ova {
         sink: &mut dyn ClusterSink,
     ) -> io::Result<()> {
         let budget = Cell::new(0);
-        let mut archive = tar::Archive::new(Budgeted { input, budget: &budget });
+        let mut archive = tar::Archive::new(BudgetedReader { input, budget: &budget });
         let mut members = Members::new(archive.entries()?, &budget, &mut self.digests)?;
         while let Some(member) = &members.current {
             let name = member.name.trim_end_matches(FIRST_CHUNK).to_owned();
