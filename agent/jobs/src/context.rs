@@ -3,10 +3,10 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use peerage_access_proto::Caller;
-use peerage_monitor_proto::tasks::{Progress, TaskEntry};
+use peerage_monitor_proto::tasks::{Progress, TaskEntry, TaskRecord};
 use peerage_node::tasks::RunningTask;
 use tokio_util::sync::CancellationToken;
-use tracing::info;
+use tracing::{Span, info, info_span};
 
 use crate::spec::CancelRules;
 
@@ -16,6 +16,8 @@ pub struct JobContext(Arc<Shared>);
 
 struct Shared {
     id: String,
+    /// Adds the task and its target to each line that the job logs.
+    span: Span,
     rules: CancelRules,
     cancellation: CancellationToken,
     /// `None` once the job has ended.
@@ -41,14 +43,18 @@ pub enum CancelError {
 impl JobContext {
     pub(crate) fn new(task: RunningTask, rules: CancelRules) -> Self {
         let id = task.entry().id.clone();
-        log_phase(task.entry(), "begins");
+        let TaskRecord { action, target, .. } = &task.entry().record;
+        let span = info_span!(parent: None, "job", task = %id, %action, %target);
+        info!(parent: &span, "the task begins");
+
         let cancellation = CancellationToken::new();
         // A resumed job may have been cancelled before the restart.
         if task.entry().job.as_ref().is_some_and(|job| job.cancelled_by.is_some()) {
             cancellation.cancel();
         }
         let progress = Mutex::default();
-        Self(Arc::new(Shared { id, rules, cancellation, task: Mutex::new(Some(task)), progress }))
+        let task = Mutex::new(Some(task));
+        Self(Arc::new(Shared { id, span, rules, cancellation, task, progress }))
     }
 
     /// Returns the ID of the job's task.
@@ -56,12 +62,14 @@ impl JobContext {
         &self.0.id
     }
 
-    /// Adds lines to the output.
+    pub(crate) fn span(&self) -> &Span {
+        &self.0.span
+    }
+
+    /// Adds lines to the output, and to the agent's log.
     pub fn report(&self, text: &str) {
-        self.update(|task| {
-            log_phase(task, text);
-            task.report(text);
-        });
+        info!(parent: self.span(), "{text}");
+        self.update(|task| task.report(text));
     }
 
     /// Adds lines to the output of a resumable job, and stores `position` atomically with them.
@@ -148,11 +156,6 @@ impl JobContext {
     pub(crate) fn take_task(&self) -> Option<RunningTask> {
         lock(&self.0.task).take()
     }
-}
-
-/// Writes a phase of a job to the agent's log, which outlasts the task's bounded output.
-pub(crate) fn log_phase(task: &TaskEntry, text: &str) {
-    info!(task = %task.id, "{} {}: {text}", task.action, task.target);
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -9,8 +9,9 @@ use peerage_monitor_proto::tasks::TaskStatus;
 use peerage_types::redact::redact;
 use serde::Serialize;
 use serde_json::Value;
+use tracing::info;
 
-use crate::context::{JobContext, lock, log_phase};
+use crate::context::{JobContext, lock};
 
 /// Maximum size of a stored result or error, as JSON. A larger one is left out.
 const RESULT_BYTES_MAX: usize = 8 * 1024;
@@ -64,7 +65,7 @@ impl Job {
     /// as [`TaskStatus::Interrupted`].
     pub fn end(self, status: TaskStatus, line: &str) {
         if let Some(task) = self.take_task() {
-            log_phase(task.entry(), &format!("ends as {}: {line}", status.as_str()));
+            info!(parent: self.span(), status = %status.as_str(), "the task ends: {line}");
             task.end(status, line);
         }
     }

@@ -7,6 +7,7 @@ use peerage_monitor_proto::tasks::{TaskEntry, TaskStatus};
 use peerage_node::tasks::TaskLog;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
+use tracing::Instrument as _;
 
 use crate::context::{JobContext, lock};
 use crate::job::{Completion, Job, Registry};
@@ -48,7 +49,7 @@ impl Jobs {
         let job = self.begin(spec);
         let (sender, outcome) = watch::channel(None);
         let id = job.id().to_owned();
-        let work = work(job.clone());
+        let work = work(job.clone()).instrument(job.span().clone());
         tokio::spawn(async move {
             let outcome = work.await;
             sender.send_replace(Some(job.complete(outcome)));
