@@ -105,10 +105,10 @@ impl FromStr for HostName {
 /// Returns whether this last label would make libc resolvers treat the name as an IPv4 address.
 /// `inet_aton` accepts decimal, octal and hexadecimal numbers.
 fn is_numeric_label(label: &str) -> bool {
-    let hexadecimal = label.strip_prefix("0x");
-    hexadecimal.map_or(label.bytes().all(|b| b.is_ascii_digit()), |digits| {
-        digits.bytes().all(|b| b.is_ascii_hexdigit())
-    })
+    match label.strip_prefix("0x") {
+        Some(digits) => digits.bytes().all(|byte| byte.is_ascii_hexdigit()),
+        None => label.bytes().all(|byte| byte.is_ascii_digit()),
+    }
 }
 
 impl TryFrom<String> for HostName {
@@ -296,14 +296,11 @@ impl<'de> Deserialize<'de> for Address {
 
 /// Deserializes a peer's address list, for `#[serde(deserialize_with)]`. Skips address kinds that
 /// only a newer version knows, so that the peer stays reachable at the others.
-///
-/// # Errors
-/// If the list is malformed.
 pub fn deserialize_known_addresses<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Vec<Address>, D::Error> {
-    let all = Vec::<MaybeAddress>::deserialize(deserializer)?;
-    Ok(all.into_iter().filter_map(|MaybeAddress(address)| address).collect())
+    let addresses = Vec::<MaybeAddress>::deserialize(deserializer)?;
+    Ok(addresses.into_iter().filter_map(|MaybeAddress(address)| address).collect())
 }
 
 /// An address, or `None` if this version does not know its kind.

@@ -15,8 +15,8 @@ pub struct Backoff {
 
 impl Backoff {
     /// Creates a policy from the initial and the maximum delay.
-    pub const fn new(first: Duration, longest: Duration) -> Self {
-        Self { initial: first, max: longest }
+    pub const fn new(initial: Duration, max: Duration) -> Self {
+        Self { initial, max }
     }
 
     /// Returns the next delay, given the number of delays that have already been waited. With 0, it

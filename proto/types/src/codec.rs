@@ -90,10 +90,8 @@ pub fn encodes_to<T: Serialize>(value: &T, bytes: &[u8]) -> bool {
     rmp_serde::encode::write_named(&mut expected, value).is_ok() && expected.0.is_empty()
 }
 
-/// Decodes a value that spans all of `bytes`. `bound` is the maximum input length in bytes.
-///
-/// # Errors
-/// [`DecodeError`] if the input is invalid. No input causes a panic.
+/// Decodes a value that spans all of `bytes`. `bound` is the maximum input length in bytes. No input
+/// causes a panic.
 pub fn decode<'b, T: Deserialize<'b>>(bytes: &'b [u8], bound: usize) -> Result<T, DecodeError> {
     if bytes.len() > bound {
         return Err(DecodeError::TooLong { found: bytes.len(), bound });

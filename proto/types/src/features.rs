@@ -41,13 +41,8 @@ impl Features {
     /// Parses an [advertisement](Self::advertisement), and skips unknown names.
     pub fn parse(advertisement: &str) -> Self {
         let names: Vec<&str> = advertisement.split(' ').collect();
-        Self(
-            Feature::ALL
-                .iter()
-                .copied()
-                .filter(|feature| names.contains(&feature.as_str()))
-                .collect(),
-        )
+        let features = Feature::ALL.iter().copied();
+        Self(features.filter(|feature| names.contains(&feature.as_str())).collect())
     }
 
     /// Returns what a node with these features advertises: names, separated by spaces.

@@ -122,9 +122,6 @@ impl NodeId {
 
 impl InviteId {
     /// Verifies that `bytes` were signed in the given domain with this invitation's key.
-    ///
-    /// # Errors
-    /// [`SignatureError`] if the signature is invalid.
     pub fn verify(
         &self,
         domain: Domain,

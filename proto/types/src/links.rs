@@ -330,10 +330,11 @@ pub fn is_dialable(ip: IpAddr) -> bool {
 /// too. A DNS name may resolve to either family.
 pub fn best_of(addresses: &[Address], count: usize) -> Vec<Address> {
     let mut best: Vec<Address> = addresses.iter().take(count).cloned().collect();
-    let Some(family) = best.last().and_then(is_ipv6) else { return best };
-    let one_family = best.iter().all(|address| is_ipv6(address) == Some(family));
-    let other = addresses.iter().find(|address| is_ipv6(address) == Some(!family));
-    if let (true, true, Some(other)) = (one_family, count > 1, other) {
+    let Some(are_ipv6) = best.last().and_then(is_ipv6) else { return best };
+    if count > 1
+        && best.iter().all(|address| is_ipv6(address) == Some(are_ipv6))
+        && let Some(other) = addresses.iter().find(|address| is_ipv6(address) == Some(!are_ipv6))
+    {
         best.pop();
         best.push(other.clone());
     }
@@ -377,9 +378,9 @@ impl FlapDamper {
 
     /// Records that a change was announced at `now`.
     pub fn record_announcement(&mut self, now: Duration) {
-        let calm =
+        let was_quiet =
             self.last_announcement.is_none_or(|last| now.saturating_sub(last) > HOLD_RESET_AFTER);
-        self.backoff_step = if calm { 0 } else { self.backoff_step.saturating_add(1) };
+        self.backoff_step = if was_quiet { 0 } else { self.backoff_step.saturating_add(1) };
         self.last_announcement = Some(now);
     }
 }

@@ -101,23 +101,18 @@ impl<K: Ord> LogThrottle<K> {
         if !self.lines.contains_key(&key) && self.lines.len() >= self.keys_max {
             self.lines.retain(|_, count| !count.is_expired(now));
         }
-        if let Some(count) = self.lines.get_mut(&key) {
-            return count
-                .record_occurrence(now)
-                .map(|unsaid| SuppressedCount { unsaid, mixed: false });
+        if let Some(counter) = self.lines.get_mut(&key) {
+            return Some(SuppressedCount { unsaid: counter.record_occurrence(now)?, mixed: false });
         }
         if self.lines.len() < self.keys_max {
             self.lines.insert(key, LineCounter::new(now));
             return Some(SuppressedCount { unsaid: 0, mixed: false });
         }
-        let unsaid = match &mut self.overflow {
-            Some(count) => count.record_occurrence(now)?,
-            none => {
-                *none = Some(LineCounter::new(now));
-                0
-            }
+        let Some(counter) = &mut self.overflow else {
+            self.overflow = Some(LineCounter::new(now));
+            return Some(SuppressedCount { unsaid: 0, mixed: true });
         };
-        Some(SuppressedCount { unsaid, mixed: true })
+        Some(SuppressedCount { unsaid: counter.record_occurrence(now)?, mixed: true })
     }
 }
 
@@ -136,12 +131,12 @@ impl LineCounter {
             self.suppressed += 1;
             return None;
         }
-        let unsaid = std::mem::take(&mut self.suppressed);
+        let suppressed = std::mem::take(&mut self.suppressed);
         match self.is_expired(now) {
             true => self.schedule = RepeatSchedule::first(now),
             false => self.schedule.record_repeat(now),
         }
-        Some(unsaid)
+        Some(suppressed)
     }
 }
 

@@ -67,8 +67,7 @@ fn sanitize(text: &str) -> String {
 }
 
 fn truncate_to_shared_limit(text: &str) -> &str {
-    let ends = text.char_indices().map(|(at, c)| at + c.len_utf8());
-    &text[..ends.take_while(|end| *end <= SHARED_MESSAGE_BYTES_MAX).last().unwrap_or(0)]
+    &text[..text.floor_char_boundary(SHARED_MESSAGE_BYTES_MAX)]
 }
 
 #[cfg(test)]

@@ -36,7 +36,8 @@ const PATTERNS: [(&str, Locator); 8] = [
 /// Masks the secrets that can be recognized by their form: Join Information, API tokens, sign-in
 /// links, passwords in URLs, `Authorization` headers and private keys.
 pub fn redact(text: &str) -> String {
-    PATTERNS.iter().fold(text.to_owned(), |mut text, (marker, locate)| {
+    let mut text = text.to_owned();
+    for (marker, locate) in PATTERNS {
         let mut from = 0;
         while let Some(at) = text[from..].find(marker) {
             from += at + marker.len();
@@ -44,19 +45,17 @@ pub fn redact(text: &str) -> String {
                 text.replace_range(from + secret.start..from + secret.end, MASK);
             }
         }
-        text
-    })
+    }
+    text
 }
 
 /// Returns a proxy's URL without its password, and the decoded password, if it has one.
 pub fn split_proxy_password(url: &str) -> Option<(String, String)> {
-    let ((scheme, credentials), host) =
-        url.rsplit_once('@').and_then(|(start, host)| Some((start.split_once("://")?, host)))?;
+    let (before_host, host) = url.rsplit_once('@')?;
+    let (scheme, credentials) = before_host.split_once("://")?;
     let (user, password) = credentials.split_once(':')?;
-    Some((
-        format!("{scheme}://{user}@{host}"),
-        percent_decode_str(password).decode_utf8_lossy().into_owned(),
-    ))
+    let password = percent_decode_str(password).decode_utf8_lossy().into_owned();
+    Some((format!("{scheme}://{user}@{host}"), password))
 }
 
 /// Random base64url has capitals, unlike the name of a metric or a file.

@@ -126,15 +126,18 @@ impl Skew {
     /// make the clock correct. After [`MEASURED_FOR`] without one it resets to good, so that an
     /// isolated node can write.
     pub fn update_level(&mut self, members: &BTreeSet<NodeId>, mono: Duration) -> Level {
-        self.peers.retain(|id, m| members.contains(id) && mono.saturating_sub(m.at) < MEASURED_FOR);
+        self.peers.retain(|id, sample| {
+            members.contains(id) && mono.saturating_sub(sample.at) < MEASURED_FOR
+        });
         if self.peers.is_empty() {
             if mono.saturating_sub(self.latest) >= MEASURED_FOR {
                 self.level = Level::Good;
             }
             return self.level;
         }
-        let warn = abs_offset(self.median_peer_offset_ms(false));
-        let refuse = abs_offset(self.median_peer_offset_ms(true));
+        let warn = abs_offset(median(self.offsets_ms().collect()));
+        // Refusing needs a majority of all nodes, so this node counts too, with an offset of zero.
+        let refuse = abs_offset(median(self.offsets_ms().chain([0]).collect()));
         let refuse_at = if self.level == Level::Refusing { REFUSE_BELOW } else { REFUSE_AT };
         let warn_at = if self.level == Level::Good { WARN_AT } else { WARN_BELOW };
         self.level = if refuse >= refuse_at {
@@ -150,24 +153,24 @@ impl Skew {
     /// Returns the estimated skew, or `None` if no peer was measured.
     pub fn estimate(&self) -> Option<Estimate> {
         let peers = self.peers.len();
-        (peers > 0).then(|| Estimate {
-            ahead_ms: self.median_peer_offset_ms(false).saturating_neg(),
-            peers,
-        })
+        let ahead_ms = median(self.offsets_ms().collect()).saturating_neg();
+        (peers > 0).then_some(Estimate { ahead_ms, peers })
     }
 
-    /// Returns how far this node's clock is behind the median of its peers, in milliseconds. If
-    /// `with_itself` is set, this node counts in the median with an offset of zero. Of two middle
-    /// values it takes the one closer to zero, because a tie is not a majority against this node.
-    fn median_peer_offset_ms(&self, with_itself: bool) -> i64 {
-        let mut ahead: Vec<i64> = self.peers.values().map(|m| m.ahead_ms).collect();
-        ahead.extend(with_itself.then_some(0));
-        ahead.sort_unstable();
-        let Some(last) = ahead.len().checked_sub(1) else { return 0 };
-        let low = ahead[last / 2];
-        let high = ahead[last.div_ceil(2)];
-        if low.unsigned_abs() <= high.unsigned_abs() { low } else { high }
+    /// Returns how far each peer's clock is ahead of this node's.
+    fn offsets_ms(&self) -> impl Iterator<Item = i64> {
+        self.peers.values().map(|sample| sample.ahead_ms)
     }
+}
+
+/// Returns the median, or 0 if there are no offsets. Of two middle values it takes the one closer to
+/// zero, because a tie is not a majority against this node.
+fn median(mut offsets: Vec<i64>) -> i64 {
+    offsets.sort_unstable();
+    let Some(last) = offsets.len().checked_sub(1) else { return 0 };
+    let low = offsets[last / 2];
+    let high = offsets[last.div_ceil(2)];
+    if low.unsigned_abs() <= high.unsigned_abs() { low } else { high }
 }
 
 fn abs_offset(ahead_ms: i64) -> Duration {

@@ -35,17 +35,11 @@ impl From<NotText> for io::Error {
 
 /// Decodes file contents as UTF-8, or as UTF-16 if a byte order mark indicates it. The mark is
 /// stripped.
-///
-/// # Errors
-/// The bytes are invalid in that encoding.
 pub fn decode_text(bytes: &[u8]) -> Result<String, NotText> {
     decode_text_as(bytes, "UTF-8")
 }
 
 /// Like [`decode_text`], for a file that declares its encoding.
-///
-/// # Errors
-/// The encoding is unknown, or the bytes are invalid in it.
 pub fn decode_text_as(bytes: &[u8], declared: &str) -> Result<String, NotText> {
     let encoding = Encoding::for_label(declared.as_bytes()).ok_or(NotText::UnknownEncoding)?;
     // A declaration that could be read as ASCII is not in UTF-16, whatever it says.

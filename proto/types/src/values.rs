@@ -82,22 +82,22 @@ pub enum JsonInputError {
 }
 
 /// Parses JSON from a request or file, rejecting duplicate keys and lossy numbers.
-///
-/// # Errors
-/// [`JsonInputError`].
 pub fn parse_json_strict<T: DeserializeOwned>(json: &str) -> Result<T, JsonInputError> {
-    let read = serde_json::from_str(json);
+    let parsed = serde_json::from_str(json);
     // serde_json rejects a number that is too large as a syntax error. Parse again with
     // `IgnoredAny`, which accepts it, so that the error can name that number.
-    let whole = read.is_ok() || serde_json::from_str::<IgnoredAny>(json).is_ok();
-    match find_lossy_number(json).filter(|_| whole) {
-        Some(altered) => Err(altered.into()),
-        None => {
-            let read = read?;
-            let unique = serde_json::from_str::<UniqueKeys>(json).map(|_| read);
-            unique.map_err(|error| JsonInputError::Twice(error.to_string()))
-        }
+    let is_json = parsed.is_ok() || serde_json::from_str::<IgnoredAny>(json).is_ok();
+    if is_json && let Some(number) = find_lossy_number(json) {
+        return Err(number.into());
     }
+    let value = parsed?;
+    check_unique_keys(json).map_err(JsonInputError::Twice)?;
+    Ok(value)
+}
+
+/// Fails with serde's message if an object in `json` has a duplicate key.
+fn check_unique_keys(json: &str) -> Result<UniqueKeys, String> {
+    serde_json::from_str(json).map_err(|error| error.to_string())
 }
 
 /// Deserializes any JSON but fails on a duplicate key, which would silently lose a value.
@@ -105,13 +105,11 @@ struct UniqueKeys;
 
 impl<'de> Deserialize<'de> for UniqueKeys {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(UniqueKeysVisitor)
+        deserializer.deserialize_any(Self)
     }
 }
 
-struct UniqueKeysVisitor;
-
-impl<'de> Visitor<'de> for UniqueKeysVisitor {
+impl<'de> Visitor<'de> for UniqueKeys {
     type Value = UniqueKeys;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -186,8 +184,8 @@ pub fn parse_cli_value(text: &str) -> Result<Value, CliValueError> {
                 return Err(CliValueError::Altered(altered));
             }
             let value = value?;
-            let unique = serde_json::from_str::<UniqueKeys>(text).map(|_| value);
-            unique.map_err(|error| CliValueError::Twice(error.to_string()))
+            check_unique_keys(text).map_err(CliValueError::Twice)?;
+            Ok(value)
         }
         _ => match value {
             Ok(value) if round_trips(text, &value.to_string()) => Ok(value),
@@ -315,19 +313,19 @@ fn canonical_decimal(number: &str) -> (bool, String, i64) {
     let (mantissa, exponent) = rest.split_once(['e', 'E']).unwrap_or((rest, "0"));
     // If the exponent overflows `i64`, use a huge value of the same sign. Such a number is rejected
     // anyway, so the exact exponent does not matter.
-    let beyond = if exponent.starts_with('-') { i64::MIN / 2 } else { i64::MAX / 2 };
-    let exponent = exponent.strip_prefix('+').unwrap_or(exponent).parse().unwrap_or(beyond);
+    let saturated = if exponent.starts_with('-') { i64::MIN / 2 } else { i64::MAX / 2 };
+    let exponent = exponent.strip_prefix('+').unwrap_or(exponent).parse().unwrap_or(saturated);
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let digits = format!("{whole}{fraction}");
-    let kept = digits.trim_end_matches('0');
-    let zeros = i64::try_from(digits.len() - kept.len()).unwrap_or(i64::MAX / 4);
+    let significant = digits.trim_end_matches('0');
+    let zeros = i64::try_from(digits.len() - significant.len()).unwrap_or(i64::MAX / 4);
     let places = i64::try_from(fraction.len()).unwrap_or(i64::MAX / 4);
-    let kept = kept.trim_start_matches('0');
-    if kept.is_empty() {
+    let significant = significant.trim_start_matches('0');
+    if significant.is_empty() {
         return (false, String::new(), 0);
     }
     let power = exponent.clamp(i64::MIN / 2, i64::MAX / 2) - places + zeros;
-    (negative, kept.to_owned(), power)
+    (negative, significant.to_owned(), power)
 }
 
 fn truncate_for_error(text: &str) -> String {

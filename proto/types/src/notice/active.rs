@@ -139,13 +139,8 @@ impl ActiveNotices {
             return report;
         }
         notice.reminder.record_repeat(now.mono);
-        let message = notice.message.clone();
-        let times = notice.times;
-        Some(NoticeReport::Again {
-            message,
-            times,
-            lasted: now.mono.saturating_sub(notice.started_at),
-        })
+        let lasted = now.mono.saturating_sub(notice.started_at);
+        Some(NoticeReport::Again { message: notice.message.clone(), times: notice.times, lasted })
     }
 
     /// Removes these notices without reporting their end, for when they no longer
@@ -167,9 +162,10 @@ impl ActiveNotices {
 
     /// Makes other nodes see the current message of a notice. Returns whether they saw another.
     pub fn share_current(&mut self, topic: NoticeTopic) -> bool {
-        let outdated =
-            self.0.get_mut(&topic).filter(|notice| notice.reported_message != notice.message);
-        outdated.map(|notice| notice.reported_message.clone_from(&notice.message)).is_some()
+        let Some(notice) = self.0.get_mut(&topic) else { return false };
+        let was_outdated = notice.reported_message != notice.message;
+        notice.reported_message.clone_from(&notice.message);
+        was_outdated
     }
 
     /// Returns the notices to share with other nodes. Each carries its last reported message and

@@ -40,12 +40,8 @@ impl Envelope {
         me: &NodeId,
         own_key: &SealingKey,
     ) -> Option<String> {
-        let key = own_key.unwrap_epoch_key(
-            location.datacenter,
-            me,
-            &epoch_of(&self.sealed)?,
-            self.wraps.get(me)?,
-        )?;
+        let epoch = epoch_of(&self.sealed)?;
+        let key = own_key.unwrap_epoch_key(location.datacenter, me, &epoch, self.wraps.get(me)?)?;
         serde_json::from_value(key.open(location, &self.sealed)?).ok()
     }
 }

@@ -83,8 +83,8 @@ impl SealingKey {
             sealed,
             &[],
         );
-        let key =
-            EpochKey(Zeroizing::new(Zeroizing::new(opened.ok()?).as_slice().try_into().ok()?));
+        let plaintext = Zeroizing::new(opened.ok()?);
+        let key = EpochKey(Zeroizing::new(plaintext.as_slice().try_into().ok()?));
         (key.id() == *epoch).then_some(key)
     }
 }

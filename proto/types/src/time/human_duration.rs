@@ -84,30 +84,28 @@ impl fmt::Display for HumanDuration {
             (0..10, _) if tenths > 0 => return write!(f, "{seconds}.{tenths} s"),
             _ => {}
         }
-        let largest = UNITS.iter().position(|(unit, ..)| seconds >= *unit);
+
+        let largest = UNITS.iter().position(|(length, ..)| seconds >= *length);
         let largest = largest.unwrap_or(UNITS.len() - 1);
-        let count = whole_units(seconds, largest);
+        let (length, ..) = UNITS[largest];
+        let count = seconds / length;
         write_unit(f, count, largest)?;
         // Years get no second unit: days are insignificant, and months vary in length.
-        let next = Some(largest + 1).filter(|next| *next < UNITS.len() && largest > 0);
-        let rest = seconds % UNITS[largest].0;
-        match next.map(|next| (next, self::whole_units(rest, next))) {
-            Some((next, more)) if count < COARSE_FROM && more > 0 => {
-                f.write_str(" ")?;
-                write_unit(f, more, next)
-            }
-            _ => Ok(()),
+        if length != YEAR
+            && count < COARSE_FROM
+            && let Some(&(next_length, ..)) = UNITS.get(largest + 1)
+            && seconds % length >= next_length
+        {
+            f.write_str(" ")?;
+            write_unit(f, seconds % length / next_length, largest + 1)?;
         }
+        Ok(())
     }
 }
 
-fn whole_units(seconds: u64, unit: usize) -> u64 {
-    seconds / UNITS[unit].0
-}
-
 fn write_unit(f: &mut fmt::Formatter<'_>, count: u64, unit: usize) -> fmt::Result {
-    let (_, one, more) = UNITS[unit];
-    write!(f, "{count} {}", if count == 1 { one } else { more })
+    let (_, singular, plural) = UNITS[unit];
+    write!(f, "{count} {}", if count == 1 { singular } else { plural })
 }
 
 #[cfg(test)]
