@@ -116,19 +116,14 @@ impl Connectivity {
         // moment. They count as evidence of isolation only if no member is reachable; otherwise
         // they might simply have been offline for a long time.
         let down = others.iter().copied().filter(|other| other.state == State::Down);
-        let mut silent: Vec<_> =
+        let silent: Vec<_> =
             down.filter(|other| reach.reached == 1 || !is_never_seen(other)).collect();
-        silent.sort_by_key(|other| other.since);
 
         let is_certain = network.has_no_working_interface()
             && reach.reached == 1
             && count_in(&others, &[State::Suspect, State::Down, State::Unknown]) > 0;
-        let failed_together = silent.iter().map(|first| {
-            let later = silent.iter().filter(|other| other.since >= first.since);
-            later.filter(|other| other.since - first.since <= CORRELATION_WINDOW).count()
-        });
-        let at_once = failed_together.max().unwrap_or(0);
-        let is_likely = at_once >= SILENT_MIN && at_once * 2 > expected;
+        let failed_together = largest_correlated_group(&silent);
+        let is_likely = failed_together >= SILENT_MIN && failed_together * 2 > expected;
         let isolation = (is_certain || is_likely).then(|| Isolation {
             reach,
             since_the_start: reach.reached == 1
@@ -152,6 +147,15 @@ impl Connectivity {
         let is_certain = self.isolation.as_ref().is_some_and(|isolation| isolation.is_certain);
         self.reach.is_minority() || is_certain
     }
+}
+
+/// Returns the largest number of `members` that went down within one [`CORRELATION_WINDOW`].
+fn largest_correlated_group(members: &[&MemberStatus]) -> usize {
+    let group_sizes = members.iter().map(|first| {
+        let window = first.since..=first.since + CORRELATION_WINDOW;
+        members.iter().filter(|member| window.contains(&member.since)).count()
+    });
+    group_sizes.max().unwrap_or(0)
 }
 
 fn count_in(members: &[&MemberStatus], states: &[State]) -> usize {

@@ -53,22 +53,23 @@ pub(super) struct BroadcastQueue {
 
 impl BroadcastQueue {
     pub(super) fn enqueue_member(&mut self, index: RingIndex, table: &mut Table) {
-        if !table.set_queued(index, true) {
+        let was_queued = table.set_queued(index, true);
+        if !was_queued {
             self.queued.push_back(index);
         }
     }
 
     /// Drains the queue as node IDs, because the ring indexes are about to change.
     pub(super) fn take_queued_nodes(&mut self, table: &mut Table) -> Vec<NodeId> {
-        self.take_queued_indexes(usize::MAX, table)
-            .into_iter()
-            .map(|index| table.node_id_at(index))
-            .collect()
+        let indexes = self.take_queued_indexes(usize::MAX, table);
+        indexes.into_iter().map(|index| table.node_id_at(index)).collect()
     }
 
     fn take_queued_indexes(&mut self, count: usize, table: &mut Table) -> Vec<RingIndex> {
         let taken: Vec<RingIndex> = self.queued.drain(..count.min(self.queued.len())).collect();
-        taken.iter().for_each(|index| _ = table.set_queued(*index, false));
+        for index in &taken {
+            table.set_queued(*index, false);
+        }
         if self.queued.is_empty() {
             self.queued.shrink_to(UPDATES_MAX);
         }
@@ -115,17 +116,14 @@ impl Liveness {
     /// Schedules the next gossip round. The first update after a quiet period is sent at once; a
     /// burst is batched.
     pub(super) fn schedule_gossip(&mut self) {
-        if !self.broadcasts.is_empty() {
-            let gathers =
-                self.overlay.active_view().is_partial && self.broadcasts.can_delay_gossip();
-            let pause =
-                if gathers { config::FIRST_SEEN_GOSSIP_INTERVAL } else { config::GOSSIP_INTERVAL };
-            let deadline = self
-                .broadcasts
-                .last_sent
-                .map_or(self.now, |last_sent| self.now.max(last_sent + pause));
-            self.timers.set_no_later_than(deadline, LivenessTimer::Gossip);
+        if self.broadcasts.is_empty() {
+            return;
         }
+        let can_delay = self.overlay.active_view().is_partial && self.broadcasts.can_delay_gossip();
+        let interval =
+            if can_delay { config::FIRST_SEEN_GOSSIP_INTERVAL } else { config::GOSSIP_INTERVAL };
+        let earliest = self.broadcasts.last_sent.map_or(self.now, |sent_at| sent_at + interval);
+        self.timers.set_no_later_than(earliest.max(self.now), LivenessTimer::Gossip);
     }
 
     pub(super) fn send_gossip_round(&mut self) {
@@ -140,9 +138,9 @@ impl Liveness {
                 (from..end).filter_map(|index| self.table.current_update(index)).collect();
             if self.is_alive_or_suspect(&node) {
                 self.send_updates(&[node], &Message::Feed, &updates);
-                self.broadcasts
-                    .table_transfers
-                    .extend((end < self.table.len()).then_some((node, end)));
+                if end < self.table.len() {
+                    self.broadcasts.table_transfers.push((node, end));
+                }
             }
         }
     }
@@ -150,39 +148,39 @@ impl Liveness {
     fn gossip_updates(&mut self) {
         let mut indexes =
             self.broadcasts.take_queued_indexes(config::UPDATES_PER_ROUND, &mut self.table);
-        let is_few = indexes.len() <= UPDATES_MAX;
-        let is_retransmitted = is_few && self.broadcasts.is_urgent;
-        let uses_high_fanout =
-            is_few && (self.broadcasts.is_urgent || !self.broadcasts.retransmit.is_empty());
-        let has_down_update = indexes.iter().any(|index| self.table.state(*index) == State::Down);
+        let is_small_batch = indexes.len() <= UPDATES_MAX;
+        let is_urgent = self.broadcasts.is_urgent;
         self.broadcasts.is_urgent &= !self.broadcasts.queued.is_empty();
-        let again = indexes
-            .iter()
-            .filter(|_| is_retransmitted)
-            .map(|index| self.table.node_id_at(*index))
-            .collect();
-        for node in std::mem::replace(&mut self.broadcasts.retransmit, again) {
-            indexes
-                .extend(self.table.ring().index_of(&node).filter(|index| !indexes.contains(index)));
+
+        let has_down_update = indexes.iter().any(|index| self.table.state(*index) == State::Down);
+        let fanout = if !is_small_batch || (!is_urgent && self.broadcasts.retransmit.is_empty()) {
+            config::FANOUT_OF_MANY
+        } else if has_down_update && self.table.len() > config::DOWN_UPDATE_TO_ALL_THRESHOLD {
+            ACTIVE_VIEW_MAX
+        } else {
+            config::FANOUT_OF_FEW
+        };
+
+        // A small, urgent batch is sent again in the next round. The previous one joins this round.
+        let previous_batch = std::mem::take(&mut self.broadcasts.retransmit);
+        if is_small_batch && is_urgent {
+            self.broadcasts.retransmit =
+                indexes.iter().map(|index| self.table.node_id_at(*index)).collect();
+        }
+        for index in previous_batch.iter().filter_map(|node| self.table.ring().index_of(node)) {
+            if !indexes.contains(&index) {
+                indexes.push(index);
+            }
         }
 
-        let updates =
-            indexes.into_iter().filter_map(|index| match index == self.table.own_index() {
-                true => Some(self.own_update()),
-                false => {
-                    self.table.current_update(index).filter(|update| update.state != State::Left)
-                }
-            });
-        let updates: Vec<MemberUpdate> = updates.collect();
-        let fanout = match uses_high_fanout {
-            true if has_down_update && self.table.len() > config::DOWN_UPDATE_TO_ALL_THRESHOLD => {
-                ACTIVE_VIEW_MAX
+        let updates = Vec::from_iter(indexes.into_iter().filter_map(|index| {
+            if index == self.table.own_index() {
+                return Some(self.own_update());
             }
-            true => config::FANOUT_OF_FEW,
-            false => config::FANOUT_OF_MANY,
-        };
-        let relays = self.overlay.active_view().gossip_targets(fanout, &mut self.rng);
-        self.send_updates(&relays, &Message::Gossip, &updates);
+            self.table.current_update(index).filter(|update| update.state != State::Left)
+        }));
+        let targets = self.overlay.active_view().gossip_targets(fanout, &mut self.rng);
+        self.send_updates(&targets, &Message::Gossip, &updates);
     }
 
     fn gossip_challenges(&mut self) {
@@ -194,9 +192,9 @@ impl Liveness {
             .map(|&(generation, _)| MemberUpdate { generation, incarnation: 0, state: State::Down })
             .collect();
         if !updates.is_empty() {
-            let relays =
+            let targets =
                 self.overlay.active_view().gossip_targets(config::FANOUT_OF_MANY, &mut self.rng);
-            self.send_updates(&relays, &Message::Feed, &updates);
+            self.send_updates(&targets, &Message::Feed, &updates);
         }
     }
 
@@ -210,12 +208,14 @@ impl Liveness {
 
     /// Responds to a peer's [`Message::Announce`] with the member states that it requests.
     pub(super) fn send_member_states(&mut self, node: NodeId, request: FeedRequest) {
-        let active =
+        let is_relevant =
             |update: &MemberUpdate| update.state.is_active() && update.generation.node != node;
         let updates = match request {
-            FeedRequest::These(nodes) => {
-                nodes.iter().filter_map(|node| self.known_update(node)).filter(active).collect()
-            }
+            FeedRequest::These(nodes) => nodes
+                .iter()
+                .filter_map(|node| self.known_update(node))
+                .filter(is_relevant)
+                .collect(),
             FeedRequest::All if self.start_table_transfer(node) => Vec::new(),
             FeedRequest::All | FeedRequest::Some => {
                 let from = self.rng.random_range(0..self.table.len());
@@ -223,7 +223,7 @@ impl Liveness {
                 let updates = indexes
                     .take(config::UPDATES_PER_ROUND)
                     .filter_map(|index| self.table.current_update(index));
-                updates.filter(active).take(UPDATES_MAX).collect()
+                updates.filter(is_relevant).take(UPDATES_MAX).collect()
             }
         };
         self.send_message(node, Message::Feed, updates);
@@ -233,17 +233,16 @@ impl Liveness {
     /// recently, or if too many transfers are running.
     fn start_table_transfer(&mut self, node: NodeId) -> bool {
         let now = self.now;
-        let feeds = &self.broadcasts.table_transfers;
+        let transfers = &self.broadcasts.table_transfers;
         let has_capacity =
-            feeds.len() < config::TABLES_MAX && feeds.iter().all(|(to, _)| *to != node);
+            transfers.len() < config::TABLES_MAX && transfers.iter().all(|(to, _)| *to != node);
         let details = self.details_mut(node);
-        let begins = has_capacity
-            && details.table_sent.is_none_or(|fed| now >= fed + config::TABLE_COOLDOWN);
-        if begins {
-            details.table_sent = Some(now);
-            self.broadcasts.table_transfers.push((node, 0));
+        if !has_capacity || details.table_sent.is_some_and(|at| now < at + config::TABLE_COOLDOWN) {
+            return false;
         }
-        begins
+        details.table_sent = Some(now);
+        self.broadcasts.table_transfers.push((node, 0));
+        true
     }
 
     /// Handles a peer's table entry that lists a member as down, which might be stale. Gossips the
@@ -251,8 +250,8 @@ impl Liveness {
     pub(super) fn challenge_member(&mut self, generation: Generation) {
         let is_stale =
             self.known_update(&generation.node).is_none_or(|known| known.generation > generation);
-        let known = self.broadcasts.challenged.get(&generation.node);
-        if is_stale || known.is_some_and(|(known, _)| *known >= generation) {
+        let challenge = self.broadcasts.challenged.get(&generation.node);
+        if is_stale || challenge.is_some_and(|(challenged, _)| *challenged >= generation) {
             return;
         }
         if self.broadcasts.unsent_challenges.len() < self.table.len() {
@@ -268,9 +267,8 @@ impl Liveness {
     pub(super) fn probe_unanswered_challenges(&mut self) {
         let timeout = config::CHALLENGE_TIMEOUT * self.timers.health_multiplier();
         for (node, (generation, since)) in std::mem::take(&mut self.broadcasts.challenged) {
-            let is_open =
-                |known: MemberUpdate| known.state.is_active() && known.generation <= generation;
-            if !self.known_update(&node).is_some_and(is_open) {
+            let Some(known) = self.known_update(&node) else { continue };
+            if !known.state.is_active() || known.generation > generation {
                 continue;
             }
             if self.now < since + timeout || self.timers.active_probe_count() >= config::CHECKS_MAX

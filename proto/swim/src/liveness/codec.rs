@@ -9,7 +9,7 @@
 //! All fields have a fixed size. Newer versions append their additions, such as the [`FeedRequest`]
 //! after an announcement, and older ones skip them.
 
-use bytes::{Buf, BufMut};
+use bytes::{Buf, BufMut, TryGetError};
 use peerage_types::id::NodeId;
 
 use super::State;
@@ -39,6 +39,12 @@ const COUNT_LEN: usize = 2;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the packet is not a failure detector message")]
 pub(super) struct MalformedError;
+
+impl From<TryGetError> for MalformedError {
+    fn from(_: TryGetError) -> Self {
+        Self
+    }
+}
 
 /// A SWIM message. The probe number lets the sender match responses to requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -108,8 +114,11 @@ impl Datagram {
             Message::TurnUndead => (9, None, None),
         };
         bytes.put_u8(kind);
-        about.into_iter().for_each(|generation| put_generation(generation, &mut bytes));
+        if let Some(generation) = about {
+            put_generation(generation, &mut bytes);
+        }
         bytes.extend(number);
+        // An announcement has an update count of zero, followed by the type of its request.
         match &self.message {
             Message::Announce(FeedRequest::All) => bytes.put_slice(&[0, 0, 1]),
             Message::Announce(FeedRequest::These(nodes)) => {
@@ -128,26 +137,26 @@ impl Datagram {
     /// Parses a datagram. Fails if it is truncated.
     pub(super) fn parse(datagram: &[u8]) -> Result<Self, MalformedError> {
         let mut rest = datagram;
-        if take_u8(&mut rest)? != DATAGRAM || datagram.len() > DATAGRAM_MAX {
+        if rest.try_get_u8()? != DATAGRAM || datagram.len() > DATAGRAM_MAX {
             return Err(MalformedError);
         }
         let src = take_generation(&mut rest)?;
-        let incarnation = take_u16(&mut rest)?;
+        let incarnation = rest.try_get_u16()?;
         let dst = take_generation(&mut rest)?;
-        let mut message = match take_u8(&mut rest)? {
-            0 => Message::Ping(take_u8(&mut rest)?),
-            1 => Message::Ack(take_u8(&mut rest)?),
-            2 => Message::PingReq(take_generation(&mut rest)?, take_u8(&mut rest)?),
-            3 => Message::IndirectPing(take_generation(&mut rest)?, take_u8(&mut rest)?),
-            4 => Message::IndirectAck(take_generation(&mut rest)?, take_u8(&mut rest)?),
-            5 => Message::ForwardedAck(take_generation(&mut rest)?, take_u8(&mut rest)?),
+        let mut message = match rest.try_get_u8()? {
+            0 => Message::Ping(rest.try_get_u8()?),
+            1 => Message::Ack(rest.try_get_u8()?),
+            2 => Message::PingReq(take_generation(&mut rest)?, rest.try_get_u8()?),
+            3 => Message::IndirectPing(take_generation(&mut rest)?, rest.try_get_u8()?),
+            4 => Message::IndirectAck(take_generation(&mut rest)?, rest.try_get_u8()?),
+            5 => Message::ForwardedAck(take_generation(&mut rest)?, rest.try_get_u8()?),
             6 => Message::Announce(FeedRequest::Some),
             7 => Message::Feed,
             8 => Message::Gossip,
             9 => Message::TurnUndead,
             _ => return Err(MalformedError),
         };
-        let count = if rest.is_empty() { 0 } else { usize::from(take_u16(&mut rest)?) };
+        let count = if rest.is_empty() { 0 } else { usize::from(rest.try_get_u16()?) };
         let mut updates = Vec::with_capacity(count.min(UPDATES_MAX));
         for _ in 0..count {
             updates.push(take_update(&mut rest)?);
@@ -190,14 +199,15 @@ impl Heartbeat {
 
     pub(super) fn parse(node: NodeId, datagram: &[u8]) -> Result<Self, MalformedError> {
         let mut rest = datagram.strip_prefix(&[HEARTBEAT]).ok_or(MalformedError)?;
-        let boot = rest.try_get_u64().map_err(|_| MalformedError)?;
-        let generation = Generation { node, boot, renewal: take_u32(&mut rest)? };
-        let incarnation = take_u16(&mut rest)?;
         Ok(Self {
-            generation,
-            incarnation,
-            view: take_u32(&mut rest)?,
-            replica_hash: take_u32(&mut rest)?,
+            generation: Generation {
+                node,
+                boot: rest.try_get_u64()?,
+                renewal: rest.try_get_u32()?,
+            },
+            incarnation: rest.try_get_u16()?,
+            view: rest.try_get_u32()?,
+            replica_hash: rest.try_get_u32()?,
         })
     }
 }
@@ -216,8 +226,8 @@ fn put_update(update: &MemberUpdate, buf: &mut impl BufMut) {
 
 fn take_update(buf: &mut impl Buf) -> Result<MemberUpdate, MalformedError> {
     let generation = take_generation(buf)?;
-    let incarnation = take_u16(buf)?;
-    let state = match (take_u8(buf)?, incarnation) {
+    let incarnation = buf.try_get_u16()?;
+    let state = match (buf.try_get_u8()?, incarnation) {
         (0, _) => State::Alive,
         (1, _) => State::Suspect,
         (2, INCARNATION_LEFT) => State::Left,
@@ -235,24 +245,8 @@ pub(super) fn put_generation(generation: &Generation, buf: &mut impl BufMut) {
 
 pub(super) fn take_generation(buf: &mut impl Buf) -> Result<Generation, MalformedError> {
     let mut node = [0; NodeId::LEN];
-    buf.try_copy_to_slice(&mut node).map_err(|_| MalformedError)?;
-    Ok(Generation {
-        node: NodeId(node),
-        boot: buf.try_get_u64().map_err(|_| MalformedError)?,
-        renewal: take_u32(buf)?,
-    })
-}
-
-fn take_u8(buf: &mut impl Buf) -> Result<u8, MalformedError> {
-    buf.try_get_u8().map_err(|_| MalformedError)
-}
-
-fn take_u16(buf: &mut impl Buf) -> Result<u16, MalformedError> {
-    buf.try_get_u16().map_err(|_| MalformedError)
-}
-
-fn take_u32(buf: &mut impl Buf) -> Result<u32, MalformedError> {
-    buf.try_get_u32().map_err(|_| MalformedError)
+    buf.try_copy_to_slice(&mut node)?;
+    Ok(Generation { node: NodeId(node), boot: buf.try_get_u64()?, renewal: buf.try_get_u32()? })
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ use rand::RngExt;
 use super::codec::{FeedRequest, Heartbeat, Message};
 use super::timers::{LivenessTimer, ProbeStep};
 use super::{Evidence, Liveness, Outputs, State, config};
-use crate::overlay::Side;
+use crate::overlay::{SIDES, Side};
 
 /// The state of heartbeat monitoring.
 #[derive(Debug, Default)]
@@ -51,9 +51,10 @@ pub(super) struct HeartbeatMonitor {
     /// Number of consecutive heartbeats in which the ring predecessor disagreed with this node on
     /// which members are alive.
     view_mismatches: u32,
-    /// The difference between this node's and its predecessor's hash of the live members, and for
-    /// how many consecutive heartbeats that difference has stayed the same.
-    difference: (u32, u32),
+    /// This node's hash of the live members minus its predecessor's.
+    view_difference: u32,
+    /// Number of consecutive heartbeats with the same `view_difference`.
+    view_difference_streak: u32,
 }
 
 impl HeartbeatMonitor {
@@ -69,16 +70,17 @@ impl HeartbeatMonitor {
         // Each hash is a sum over the live members, so an update that both nodes received leaves
         // the difference unchanged.
         let difference = own.wrapping_sub(theirs);
-        let (before, heartbeats) = self.difference;
-        let heartbeats = if difference == before { heartbeats.wrapping_add(1) } else { 1 };
-        self.difference = (difference, heartbeats);
+        let is_unchanged = difference == self.view_difference;
+        let streak = if is_unchanged { self.view_difference_streak.wrapping_add(1) } else { 1 };
+        self.view_difference = difference;
+        self.view_difference_streak = streak;
         self.view_mismatches =
             if difference == 0 { 0 } else { self.view_mismatches.wrapping_add(1) };
         // If the difference keeps changing, updates are still in transit. If it stays the same,
         // request the table, with exponential backoff.
-        let lasts = heartbeats > 1 && heartbeats.is_power_of_two();
+        let is_retry_due = streak > 1 && streak.is_power_of_two();
         difference != 0
-            && (lasts || self.view_mismatches.is_multiple_of(config::COMPARE_HEARTBEATS_MAX))
+            && (is_retry_due || self.view_mismatches.is_multiple_of(config::COMPARE_HEARTBEATS_MAX))
     }
 }
 
@@ -104,8 +106,8 @@ impl Liveness {
     /// Returns the ring neighbour that this node monitors on one side. During
     /// [`config::STARTUP_PERIOD`], a neighbour outside the active view is not monitored.
     fn monitored_neighbour(&self, side: Side) -> Option<NodeId> {
-        let is_starting = self.now < self.started + config::STARTUP_PERIOD
-            && self.table.count_in_state(State::Unknown) > 0;
+        let is_starting =
+            self.now < self.started + config::STARTUP_PERIOD && self.table.has_unknown();
         self.overlay
             .monitored_neighbour(side)
             .filter(|node| !is_starting || self.overlay.active_view().contains(node))
@@ -113,19 +115,19 @@ impl Liveness {
 
     /// Returns whether this node is one of the two ring neighbours that monitor `node`.
     pub(super) fn is_monitoring(&self, node: NodeId) -> bool {
-        [Side::After, Side::Before]
-            .into_iter()
-            .any(|side| self.monitored_neighbour(side) == Some(node))
+        self.monitored_side(node).is_some()
+    }
+
+    fn monitored_side(&self, node: NodeId) -> Option<Side> {
+        SIDES.into_iter().find(|side| self.monitored_neighbour(*side) == Some(node))
     }
 
     /// Each member is monitored by its two ring neighbours. If this node is one of those for
     /// `node`, returns the other.
     pub(super) fn other_monitor(&self, node: NodeId) -> Option<NodeId> {
-        let side = [Side::After, Side::Before]
-            .into_iter()
-            .find(|side| self.monitored_neighbour(*side) == Some(node))?;
-        let mut behind = self.table.ring().around(self.table.index_of(&node)?, side);
-        let index = behind.find(|index| {
+        let side = self.monitored_side(node)?;
+        let mut beyond = self.table.ring().around(self.table.index_of(&node)?, side);
+        let index = beyond.find(|index| {
             *index == self.table.own_index() || self.table.state(*index) == State::Alive
         })?;
         (index != self.table.own_index()).then(|| self.table.node_id_at(index))
@@ -135,13 +137,12 @@ impl Liveness {
     pub(super) fn schedule_heartbeats(&mut self) {
         if self.table.len() > 1 && !self.timers.is_set(LivenessTimer::Heartbeat) {
             // Randomize the phase, so that nodes that start together do not send together.
-            self.timers.set(
-                self.now + config::HEARTBEAT_INTERVAL.mul_f64(self.rng.random()),
-                LivenessTimer::Heartbeat,
-            );
+            let delay = config::HEARTBEAT_INTERVAL.mul_f64(self.rng.random());
+            self.timers.set(self.now + delay, LivenessTimer::Heartbeat);
         }
         let expected = self.monitored_neighbour(Side::Before);
-        if std::mem::replace(&mut self.monitor.expected_sender, expected) != expected {
+        if self.monitor.expected_sender != expected {
+            self.monitor.expected_sender = expected;
             self.reset_heartbeat_deadline();
         }
     }
@@ -167,12 +168,10 @@ impl Liveness {
             let due = self.next_heartbeat_time();
             self.timers.set(due, LivenessTimer::Heartbeat);
         }
-        let generation = self.generation;
-        let incarnation = self.incarnation;
         let heartbeat = Heartbeat {
-            generation,
-            incarnation,
-            view: self.table.view_hash(&generation),
+            generation: self.generation,
+            incarnation: self.incarnation,
+            view: self.table.view_hash(&self.generation),
             replica_hash: self.monitor.replica_hash,
         };
         let Some(next) = self.monitored_neighbour(Side::After) else { return };
@@ -188,21 +187,17 @@ impl Liveness {
     /// Returns when the next heartbeat is due: after the usual interval, or sooner to get out of
     /// phase with the predecessor. See [`config::HEARTBEAT_OFFSET`].
     fn next_heartbeat_time(&mut self) -> Duration {
-        let in_step =
-            |received_at: &Duration| !config::HEARTBEAT_OFFSET.contains(&(self.now - *received_at));
-        let shifts = self
-            .monitor
-            .phase_shift_limiter
-            .get_or_insert(TokenBucket::full(config::PHASE_SHIFT_LIMIT, self.now));
-        shifts.refill(config::PHASE_SHIFT_LIMIT, self.now);
-        let Some(received_at) = self
-            .monitor
-            .heartbeat_received
-            .take()
-            .filter(|received| in_step(received) && shifts.take())
-        else {
-            return self.now + config::HEARTBEAT_INTERVAL;
-        };
+        let limit = config::PHASE_SHIFT_LIMIT;
+        let limiter =
+            self.monitor.phase_shift_limiter.get_or_insert(TokenBucket::full(limit, self.now));
+        limiter.refill(limit, self.now);
+
+        let usual_time = self.now + config::HEARTBEAT_INTERVAL;
+        let Some(received_at) = self.monitor.heartbeat_received.take() else { return usual_time };
+        let is_out_of_phase = config::HEARTBEAT_OFFSET.contains(&(self.now - received_at));
+        if is_out_of_phase || !limiter.take() {
+            return usual_time;
+        }
         // Pick a random offset. With a fixed one, the successor would have to shift its heartbeat
         // too, and so on around the ring forever.
         let due = received_at + self.rng.random_range(config::HEARTBEAT_OFFSET);
@@ -212,8 +207,7 @@ impl Liveness {
     /// Sends a heartbeat to the member of the active view that has been idle longest, so that the
     /// transport tests the path to it.
     fn send_extra_heartbeat(&mut self, heartbeat: &Heartbeat) {
-        let watched =
-            [Side::After, Side::Before].map(|side| self.overlay.monitored_neighbour(side));
+        let watched = SIDES.map(|side| self.overlay.monitored_neighbour(side));
         let others =
             self.overlay.active_view().alive.iter().filter(|node| !watched.contains(&Some(**node)));
         let longest_silent = others.min_by_key(|node| {
@@ -231,8 +225,8 @@ impl Liveness {
     pub(super) fn on_missed_heartbeat(&mut self) {
         self.monitor.expected_sender = self.monitored_neighbour(Side::Before);
         self.reset_heartbeat_deadline();
-        if let Some(node) =
-            self.monitor.expected_sender.filter(|node| self.await_response(*node, Side::Before))
+        if let Some(node) = self.monitor.expected_sender
+            && self.await_response(node, Side::Before)
         {
             self.probe_monitored_neighbour(node);
         }
@@ -262,11 +256,8 @@ impl Liveness {
     fn set_direct_probe_timer(&mut self, node: NodeId) {
         // Wait longer for a member with no measured round-trip time, because it might be distant
         // and needs a handshake first.
-        let wait = if self.rtt(&node).is_some() {
-            config::DIRECT_PROBE_TIMEOUT
-        } else {
-            config::PROBE_TIMEOUT
-        };
+        let is_measured = self.rtt(&node).is_some();
+        let wait = if is_measured { config::DIRECT_PROBE_TIMEOUT } else { config::PROBE_TIMEOUT };
         self.set_member_timer(node, ProbeStep::ProbeMonitored, wait);
     }
 
@@ -275,10 +266,10 @@ impl Liveness {
         let capacity = config::AWAITED_MAX.saturating_sub(self.monitor.awaited.len());
         let indexes = self.table.ring().around(self.table.own_index(), side);
         let alive = indexes.filter(|index| self.table.state(*index) == State::Alive);
-        let free = alive
+        let not_awaited = alive
             .map(|index| self.table.node_id_at(index))
             .filter(|node| !self.monitor.awaited.contains_key(node));
-        for node in free.take(capacity.min(2)).collect::<Vec<_>>() {
+        for node in not_awaited.take(capacity.min(2)).collect::<Vec<_>>() {
             self.await_response(node, side);
             self.probe_monitored_neighbour(node);
         }
@@ -298,22 +289,28 @@ impl Liveness {
     /// is ignored, because updates may be in transit.
     pub(super) fn handle_heartbeat(&mut self, heartbeat: &Heartbeat) {
         let node = heartbeat.generation.node;
-        let hashes = (self.monitor.replica_hash, heartbeat.replica_hash);
-        let is_expected = self.monitor.expected_sender == Some(node);
-        // Only a heartbeat predicts the next one. Other datagrams must not postpone the deadline.
-        if is_expected {
-            self.monitor.heartbeat_received = Some(self.now);
-            self.reset_heartbeat_deadline();
-        }
-        let lasts = !is_expected
-            || std::mem::replace(&mut self.monitor.last_replica_hashes, hashes) == hashes;
-        if hashes.0 != hashes.1 && lasts {
-            self.outputs.differs = Some(node);
-        }
-        if !is_expected || self.table.count_in_state(State::Unknown) > 0 {
+        let own_hash = self.monitor.replica_hash;
+        let replicas_differ = own_hash != heartbeat.replica_hash;
+        if self.monitor.expected_sender != Some(node) {
+            // An extra heartbeat is too rare to wait for a second mismatch.
+            if replicas_differ {
+                self.outputs.differs = Some(node);
+            }
             return;
         }
-        if self.monitor.should_request_table(self.table.view_hash(&self.generation), heartbeat.view)
+
+        // Only a heartbeat predicts the next one. Other datagrams must not postpone the deadline.
+        self.monitor.heartbeat_received = Some(self.now);
+        self.reset_heartbeat_deadline();
+
+        let hashes = (own_hash, heartbeat.replica_hash);
+        if replicas_differ && self.monitor.last_replica_hashes == hashes {
+            self.outputs.differs = Some(node);
+        }
+        self.monitor.last_replica_hashes = hashes;
+
+        let own_view = self.table.view_hash(&self.generation);
+        if !self.table.has_unknown() && self.monitor.should_request_table(own_view, heartbeat.view)
         {
             self.send_message(node, Message::Announce(FeedRequest::All), Vec::new());
         }

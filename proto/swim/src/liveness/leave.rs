@@ -7,13 +7,13 @@
 use peerage_types::id::NodeId;
 use peerage_types::identity::{Domain, Keypair, SIGNATURE_LEN};
 use peerage_types::time::Now;
-use peerage_types::token_bucket::{RateLimit, TokenBucket};
+use peerage_types::token_bucket::RateLimit;
 
 use super::codec::{LEAVE, put_generation, take_generation};
 use super::identity::{Generation, MemberUpdate};
 use super::timers::Timers;
 use super::transition::Cause;
-use super::{Liveness, LivenessError, Outputs, State, StateReason};
+use super::{Liveness, LivenessError, Outputs, State, StateReason, take_token};
 
 /// Number of members that a leave message is forwarded to. One is always the ring successor, so a
 /// member misses it only if datagrams are lost.
@@ -41,16 +41,14 @@ impl LeaveMessage {
     /// Parses a leave message. Returns `None` for any other datagram.
     fn parse(datagram: &[u8]) -> Option<Self> {
         let (&LEAVE, rest) = datagram.split_first()? else { return None };
-        let (mut generation, signature) = rest.split_last_chunk()?;
-        let read = take_generation(&mut generation).ok()?;
-        generation.is_empty().then_some(Self { generation: read, signature: *signature })
+        let (mut payload, signature) = rest.split_last_chunk()?;
+        let generation = take_generation(&mut payload).ok()?;
+        payload.is_empty().then_some(Self { generation, signature: *signature })
     }
 
     fn has_valid_signature(&self) -> bool {
-        self.generation
-            .node
-            .verify(Domain::Goodbye, &encode_generation(&self.generation), &self.signature)
-            .is_ok()
+        let payload = encode_generation(&self.generation);
+        self.generation.node.verify(Domain::Goodbye, &payload, &self.signature).is_ok()
     }
 }
 
@@ -66,12 +64,8 @@ impl Liveness {
     pub fn leave(&mut self, now: Now, key: &Keypair) -> Outputs {
         if self.begin_input(now) {
             let message = LeaveMessage::sign(self.generation, key).encode();
-            let recipients = self
-                .overlay
-                .active_view()
-                .members
-                .iter()
-                .filter(|node| self.is_alive_or_suspect(node));
+            let members = &self.overlay.active_view().members;
+            let recipients = members.iter().filter(|node| self.is_alive_or_suspect(node));
             self.outputs.send = recipients.map(|node| (*node, message.clone())).collect();
         }
         self.has_left = true;
@@ -87,7 +81,7 @@ impl Liveness {
         {
             match self.table.current_update(index) {
                 Some(update) => {
-                    _ = self.apply_update(update.with_state(State::Left), Cause::ReportedBy(node))
+                    self.apply_update(update.with_state(State::Left), Cause::ReportedBy(node))
                 }
                 None => self.set_unseen_member_state(index, State::Left, StateReason::Goodbye),
             }
@@ -104,38 +98,30 @@ impl Liveness {
     ) -> Result<(), LivenessError> {
         let leave = LeaveMessage::parse(datagram).ok_or(LivenessError::Malformed)?;
         let generation = leave.generation;
-        let index =
-            self.table.index_of(&generation.node).filter(|_| generation.is_plausible(self.wall_ms));
-        let index = index
-            .filter(|_| self.table.index_of(&from).is_some())
-            .ok_or(LivenessError::Stranger)?;
+        let index = self.require_member(&generation)?;
+        self.table.index_of(&from).ok_or(LivenessError::Stranger)?;
         let known = self.table.current_update(index).map(|update| update.generation);
         let forwarded =
             self.details.get(&generation.node).and_then(|details| details.forwarded_leave);
         if known > Some(generation) || forwarded >= Some(generation) {
             return Ok(());
         }
+
+        // The rate limit comes first, because it bounds the signature checks.
         let now = self.now;
-        let limiter = self
-            .details_mut(from)
-            .leave_limiter
-            .get_or_insert(TokenBucket::full(LEAVE_RATE_LIMIT, now));
-        limiter.refill(LEAVE_RATE_LIMIT, now);
-        if !limiter.take() || !leave.has_valid_signature() {
+        let is_allowed =
+            take_token(&mut self.details_mut(from).leave_limiter, LEAVE_RATE_LIMIT, now);
+        if !is_allowed || !leave.has_valid_signature() {
             return Err(LivenessError::Unsigned);
         }
-        self.apply_update(
-            MemberUpdate { generation, incarnation: 0, state: State::Left },
-            Cause::ReportedBy(from),
-        );
+        let update = MemberUpdate { generation, incarnation: 0, state: State::Left };
+        self.apply_update(update, Cause::ReportedBy(from));
+
         self.details_mut(generation.node).forwarded_leave = Some(generation);
         self.overlay.refresh();
-        let others = self
-            .overlay
-            .active_view()
-            .gossip_targets(FORWARD_FANOUT + 1, &mut self.rng)
-            .into_iter();
-        let targets = others.filter(|node| *node != from).take(FORWARD_FANOUT);
+        let candidates =
+            self.overlay.active_view().gossip_targets(FORWARD_FANOUT + 1, &mut self.rng);
+        let targets = candidates.into_iter().filter(|node| *node != from).take(FORWARD_FANOUT);
         self.outputs.send.extend(targets.map(|node| (node, datagram.to_vec())));
         Ok(())
     }

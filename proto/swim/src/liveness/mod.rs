@@ -7,6 +7,10 @@
 //! view of [`crate::overlay`] (`broadcast`), and neighbours compare their views to repair lost
 //! updates.
 //!
+//! A member starts as [`State::Unknown`], and then moves from `Alive` through `Suspect` to `Down`, or
+//! to `Left`. It returns from `Suspect` by refuting, and from `Down` or `Left` only under a new
+//! generation (`identity`). `receive` handles datagrams, and `transition` applies updates to `table`.
+//!
 //! Guarantees:
 //! - Only roster members are listened to, probed or gossiped about. A removed node stays out
 //!   whatever others gossip, and each datagram's sender must be the peer that it came from.
@@ -52,12 +56,14 @@ use std::time::Duration;
 
 use peerage_types::id::NodeId;
 use peerage_types::time::Now;
+use peerage_types::token_bucket::{RateLimit, TokenBucket};
 use rand::rngs::StdRng;
 
 use self::broadcast::BroadcastQueue;
 use self::codec::{Datagram, Message};
 use self::heartbeat::HeartbeatMonitor;
 use self::identity::{BOOT_UNKNOWN, Generation, Incarnation, MemberUpdate};
+use self::receive::EarlyUpdate;
 use self::reconnect::ReconnectState;
 use self::table::{MemberDetails, Table};
 use self::timers::{LivenessTimer, ProbeStep, Timers};
@@ -128,8 +134,7 @@ pub struct Liveness {
     monitor: HeartbeatMonitor,
     broadcasts: BroadcastQueue,
     reconnect: ReconnectState,
-    /// Updates about nodes that are not in the roster yet, each with its arrival time and sender.
-    early_updates: VecDeque<(Duration, NodeId, MemberUpdate)>,
+    early_updates: VecDeque<EarlyUpdate>,
     /// Whether this node has sent its leave message. It sends nothing afterwards.
     has_left: bool,
     outputs: Outputs,
@@ -242,19 +247,15 @@ impl Liveness {
                 LivenessTimer::ExtendView => self.extend_view_if_due(),
                 LivenessTimer::ExpireUnknown => self.expire_unknown_members(),
                 LivenessTimer::Challenges => self.probe_unanswered_challenges(),
-                LivenessTimer::Member(node, ProbeStep::ProbeMonitored) => {
-                    self.probe_monitored_neighbour(node)
-                }
-                LivenessTimer::Member(node, ProbeStep::RepeatProbe) => self.repeat_probe(node),
-                LivenessTimer::Member(node, ProbeStep::Suspect) => self.suspect_member(node),
-                LivenessTimer::Member(node, ProbeStep::PingSuspect) => self.ping_suspect(node),
-                LivenessTimer::Member(node, ProbeStep::DeclareDown) => self.declare_down(node),
-                LivenessTimer::Member(node, ProbeStep::CheckVerdict) => {
-                    self.verify_down_report(node)
-                }
-                LivenessTimer::Member(node, ProbeStep::FallbackProbe) => {
-                    self.run_fallback_probe(node)
-                }
+                LivenessTimer::Member(node, step) => match step {
+                    ProbeStep::ProbeMonitored => self.probe_monitored_neighbour(node),
+                    ProbeStep::RepeatProbe => self.repeat_probe(node),
+                    ProbeStep::Suspect => self.suspect_member(node),
+                    ProbeStep::PingSuspect => self.ping_suspect(node),
+                    ProbeStep::DeclareDown => self.declare_down(node),
+                    ProbeStep::CheckVerdict => self.verify_down_report(node),
+                    ProbeStep::FallbackProbe => self.run_fallback_probe(node),
+                },
             }
         }
         self.finish_input()
@@ -305,11 +306,9 @@ impl Liveness {
     fn send_message(&mut self, node: NodeId, message: Message, updates: Vec<MemberUpdate>) {
         let dst =
             self.known_update(&node).map_or(Generation::unknown(node), |update| update.generation);
-        let src = self.generation;
-        let incarnation = self.incarnation;
-        self.outputs
-            .send
-            .push((node, Datagram { src, incarnation, dst, message, updates }.encode()));
+        let datagram =
+            Datagram { src: self.generation, incarnation: self.incarnation, dst, message, updates };
+        self.outputs.send.push((node, datagram.encode()));
     }
 
     /// Sets a timer for a member. `base` is extended for a long round trip or a slow local host.
@@ -330,4 +329,11 @@ impl Liveness {
     fn rtt(&self, node: &NodeId) -> Option<Duration> {
         self.overlay.rtt(node).map(|rtt| rtt.min(config::RTT_MAX))
     }
+}
+
+/// Takes a token from a bucket that is created on first use. Returns whether one was available.
+fn take_token(bucket: &mut Option<TokenBucket>, limit: RateLimit, now: Duration) -> bool {
+    let bucket = bucket.get_or_insert(TokenBucket::full(limit, now));
+    bucket.refill(limit, now);
+    bucket.take()
 }

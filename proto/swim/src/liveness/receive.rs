@@ -1,22 +1,27 @@
 //! Inbound message handling: validates datagrams, applies their member updates, and responds.
 
+use std::time::Duration;
+
 use peerage_types::id::NodeId;
 use peerage_types::time::Now;
-use peerage_types::token_bucket::TokenBucket;
 
 use super::codec::{Datagram, HEARTBEAT, Heartbeat, LEAVE, Message};
 use super::identity::{Generation, Incarnation, MemberUpdate};
 use super::suspicion::REFUSED_PROBE;
 use super::transition::Cause;
-use super::{Evidence, Liveness, LivenessError, Outputs, State, config};
+use super::{Evidence, Liveness, LivenessError, Outputs, State, config, take_token};
 use crate::overlay::RingIndex;
 
+/// An update about a node that is not in the roster yet.
+pub(super) struct EarlyUpdate {
+    expires_at: Duration,
+    from: NodeId,
+    update: MemberUpdate,
+}
+
 impl Liveness {
-    /// Handles a datagram from the authenticated peer `from`.
-    ///
-    /// # Errors
-    /// [`LivenessError`] if the datagram is rejected, which changes nothing. No input causes a
-    /// panic.
+    /// Handles a datagram from the authenticated peer `from`. A rejected datagram changes nothing,
+    /// and no input causes a panic.
     pub fn on_datagram(
         &mut self,
         now: Now,
@@ -34,21 +39,24 @@ impl Liveness {
                         self.handle_heartbeat(&heartbeat);
                     }
                 }
-                _ => self.handle_message(
-                    from,
-                    Datagram::parse(datagram).map_err(|_| LivenessError::Malformed)?,
-                )?,
+                _ => {
+                    let parsed = Datagram::parse(datagram).map_err(|_| LivenessError::Malformed)?;
+                    self.handle_message(from, parsed)?;
+                }
             }
         }
         Ok(self.finish_input())
     }
 
-    fn require_member(&self, generation: &Generation) -> Result<(), LivenessError> {
-        self.table
-            .index_of(&generation.node)
-            .filter(|_| generation.is_plausible(self.wall_ms))
-            .map(drop)
-            .ok_or(LivenessError::Stranger)
+    /// Returns the ring index of another member, if `generation` is plausible.
+    pub(super) fn require_member(
+        &self,
+        generation: &Generation,
+    ) -> Result<RingIndex, LivenessError> {
+        match self.table.index_of(&generation.node) {
+            Some(index) if generation.is_plausible(self.wall_ms) => Ok(index),
+            _ => Err(LivenessError::Stranger),
+        }
     }
 
     fn handle_message(&mut self, from: NodeId, datagram: Datagram) -> Result<(), LivenessError> {
@@ -102,16 +110,17 @@ impl Liveness {
         let now = self.now;
         // Note whether the peer had considered this node down, which these two messages indicate. A
         // restarted peer also sends `Announce`, but is recognized by its new generation.
-        let missed_us = matches!(message, Some(Message::Announce(_) | Message::TurnUndead));
-        let missed_us =
-            missed_us && self.known_update(&node).is_some_and(|update| !update.state.is_active());
+        let considered_us_down =
+            matches!(message, Some(Message::Announce(_) | Message::TurnUndead))
+                && self.known_update(&node).is_some_and(|update| !update.state.is_active());
         let details = self.details_mut(node);
-        (details.last_heard, details.relayed_by, details.attempts) = (Some(now), None, None);
-        details.considered_us_down |= missed_us;
-        self.apply_update(
-            MemberUpdate { generation, incarnation, state: State::Alive },
-            Cause::ReportedBy(node),
-        );
+        details.last_heard = Some(now);
+        details.relayed_by = None;
+        details.attempts = None;
+        details.considered_us_down |= considered_us_down;
+
+        let update = MemberUpdate { generation, incarnation, state: State::Alive };
+        self.apply_update(update, Cause::ReportedBy(node));
         match self.known_update(&node) {
             // The sender uses an older generation than the one known here, for example after a disk
             // rollback. A response addressed to the newer generation makes it advance past that. A
@@ -154,14 +163,12 @@ impl Liveness {
     /// is in the active view, because it may need a handshake.
     fn allow_forwarding(&mut self, from: NodeId, to: NodeId) -> bool {
         let now = self.now;
-        self.overlay.active_view().contains(&to) || {
-            let left = self
-                .details_mut(from)
-                .forward_limiter
-                .get_or_insert(TokenBucket::full(config::FORWARD_RATE_LIMIT, now));
-            left.refill(config::FORWARD_RATE_LIMIT, now);
-            left.take()
-        }
+        self.overlay.active_view().contains(&to)
+            || take_token(
+                &mut self.details_mut(from).forward_limiter,
+                config::FORWARD_RATE_LIMIT,
+                now,
+            )
     }
 
     fn respond_to_message(&mut self, src: Generation, message: Message) {
@@ -201,13 +208,13 @@ impl Liveness {
         }
     }
 
-    /// Applies a member update from the peer `from`. `is_old` means that the update comes from the
+    /// Applies a member update from the peer `from`. `is_from_table` means that the update comes from the
     /// peer's table and not from recent gossip.
     ///
     /// A report that a member is down is accepted only once the member has been suspect for about
     /// the suspicion timeout, so that it has had time to refute. If the report comes sooner, this
     /// node probes the member itself. So no single peer can get a responsive member declared down.
-    fn handle_update(&mut self, from: NodeId, update: MemberUpdate, is_old: bool) {
+    fn handle_update(&mut self, from: NodeId, update: MemberUpdate, is_from_table: bool) {
         let node = update.generation.node;
         let cause = Cause::ReportedBy(from);
         if node == self.generation.node {
@@ -224,7 +231,7 @@ impl Liveness {
             return;
         }
         let is_active = self.table.state(index).is_active();
-        if is_old || update.state == State::Left {
+        if is_from_table || update.state == State::Left {
             if is_active {
                 self.challenge_member(update.generation);
             }
@@ -243,27 +250,27 @@ impl Liveness {
     /// buffered one.
     fn buffer_early_update(&mut self, from: NodeId, update: MemberUpdate) {
         let node = update.generation.node;
-        self.early_updates.retain(|(heard_at, _, known)| {
-            self.now < *heard_at + config::EARLY_TTL
-                && !(known.generation.node == node && update.overrides(known))
+        self.early_updates.retain(|early| {
+            let is_overridden =
+                early.update.generation.node == node && update.overrides(&early.update);
+            self.now < early.expires_at && !is_overridden
         });
-        if update.state == State::Alive
-            && !self.early_updates.iter().any(|(.., known)| known.generation.node == node)
-        {
+        let is_buffered =
+            self.early_updates.iter().any(|early| early.update.generation.node == node);
+        if update.state == State::Alive && !is_buffered {
+            let expires_at = self.now + config::EARLY_TTL;
             self.early_updates.truncate(config::EARLY_MAX - 1);
-            self.early_updates.push_front((self.now, from, update));
+            self.early_updates.push_front(EarlyUpdate { expires_at, from, update });
         }
     }
 
     /// Applies the buffered updates about members that have since joined the roster.
     pub(super) fn apply_early_updates(&mut self) {
-        for (heard_at, from, update) in std::mem::take(&mut self.early_updates) {
-            if self.table.index_of(&update.generation.node).is_none() {
-                self.early_updates.push_back((heard_at, from, update));
-            } else if self.now < heard_at + config::EARLY_TTL
-                && self.table.index_of(&from).is_some()
-            {
-                self.apply_update(update, Cause::ReportedBy(from));
+        for early in std::mem::take(&mut self.early_updates) {
+            if self.table.index_of(&early.update.generation.node).is_none() {
+                self.early_updates.push_back(early);
+            } else if self.now < early.expires_at && self.table.index_of(&early.from).is_some() {
+                self.apply_update(early.update, Cause::ReportedBy(early.from));
             }
         }
     }

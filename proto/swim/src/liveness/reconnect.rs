@@ -30,9 +30,10 @@ pub(super) struct ReconnectState {
     away_due: Duration,
     /// When a member last went away or came back.
     last_churn: Duration,
-    /// How often a peer's membership table was requested since the roster changed, and the earliest
-    /// time for the next request.
-    table_requests: (u32, Duration),
+    /// How often a peer's membership table was requested since the roster changed.
+    table_requests: u32,
+    /// The earliest time for the next such request.
+    table_request_due: Duration,
     /// The last time that a member of the startup roster was seen for the first time. A recent
     /// value means that other members are still starting.
     pub(super) last_first_seen: Option<Duration>,
@@ -54,17 +55,15 @@ impl ReconnectState {
 impl Liveness {
     /// Starts looking for unseen members after a roster change.
     pub(super) fn start_discovery(&mut self) {
-        if self.table.count_in_state(State::Unknown) > 0 {
+        if self.table.has_unknown() {
             let are_new =
                 self.unknown_members().all(|index| self.table.state_since(index) > self.started);
             self.reconnect.are_all_unseen_new = are_new;
-            self.reconnect.table_requests.0 = 0;
+            self.reconnect.table_requests = 0;
             self.reconnect.away_due = self.reconnect.away_due.max(self.now + config::SEEK_AWAY);
             self.timers.set_no_later_than(self.now, LivenessTimer::Reconnect);
-            self.timers.set_no_later_than(
-                self.now + config::unknown_timeout(self.table.len()),
-                LivenessTimer::ExpireUnknown,
-            );
+            let deadline = self.now + config::unknown_timeout(self.table.len());
+            self.timers.set_no_later_than(deadline, LivenessTimer::ExpireUnknown);
         }
     }
 
@@ -76,7 +75,7 @@ impl Liveness {
     }
 
     pub(super) fn schedule_reconnect(&mut self) {
-        if self.table.count_in_state(State::Unknown) > 0 {
+        if self.table.has_unknown() {
             // A joiner contacts its own neighbours. If all members of a large cluster asked about it often,
             // they would only delay that gossip.
             let awaits_joiners =
@@ -87,9 +86,9 @@ impl Liveness {
             self.timers.set_no_later_than(self.now + wait, LivenessTimer::Reconnect);
             // Also wake up when the next table request is due, because the regular reconnect rounds
             // can be far apart on a slow host.
-            if self.reconnect.table_requests.1 > self.now {
+            if self.reconnect.table_request_due > self.now {
                 self.timers
-                    .set_no_later_than(self.reconnect.table_requests.1, LivenessTimer::Reconnect);
+                    .set_no_later_than(self.reconnect.table_request_due, LivenessTimer::Reconnect);
             }
         } else if self.absent_count() > 0 {
             self.timers
@@ -98,7 +97,7 @@ impl Liveness {
     }
 
     pub(super) fn run_reconnect(&mut self) {
-        if self.table.count_in_state(State::Unknown) > 0 {
+        if self.table.has_unknown() {
             let is_starting = self.overlay.is_starting();
             self.contact_unseen_members(if is_starting { usize::MAX } else { config::SEEK_FANOUT });
             self.query_unseen_members();
@@ -138,14 +137,13 @@ impl Liveness {
     /// failed before this one started. It does wait for a member that has joined since.
     fn should_contact(&self, node: &NodeId) -> bool {
         let Some(index) = self.table.index_of(node) else { return false };
-        let is_dialled = match self.overlay.is_starting() {
-            true => self.table.state_since(index) > self.started,
-            false => {
-                self.overlay.active_view().is_partial && !dials_first(self.generation.node, *node)
-            }
+        let peer_dials_first = if self.overlay.is_starting() {
+            self.table.state_since(index) > self.started
+        } else {
+            self.overlay.active_view().is_partial && !dials_first(self.generation.node, *node)
         };
-        let waits = is_dialled && self.was_added_within(index, DIALLED_WITHIN);
-        self.table.current_update(index).is_none() && !waits
+        let awaits_dial = peer_dials_first && self.was_added_within(index, DIALLED_WITHIN);
+        self.table.current_update(index).is_none() && !awaits_dial
     }
 
     /// Returns whether an unseen member joined the roster less than `time` ago, scaled by the local
@@ -165,6 +163,7 @@ impl Liveness {
         let unseen =
             if alive == 0 && has_waited { self.table.count_in_state(State::Unknown) } else { 0 };
         let share = ((self.absent_count() + unseen) * config::SEEKERS) as f64 / (alive + 1) as f64;
+        // Round at random, so that a share below one still takes effect.
         let count = ((share + self.rng.random::<f64>()) as usize).min(config::SEEK_FANOUT);
 
         let rotation = self.members_in_rotation(self.reconnect.last_contacted_absent);
@@ -173,9 +172,7 @@ impl Liveness {
             State::Unknown => unseen > 0,
             State::Alive | State::Suspect => false,
         });
-        for node in
-            indexes.take(count).map(|index| self.table.node_id_at(index)).collect::<Vec<_>>()
-        {
+        for node in Vec::from_iter(indexes.take(count).map(|index| self.table.node_id_at(index))) {
             self.reconnect.last_contacted_absent = Some(node);
             self.announce_to(node);
         }
@@ -185,11 +182,11 @@ impl Liveness {
     fn query_unseen_members(&mut self) {
         let view = self.overlay.active_view();
         let Some(node) = view.alive.choose(&mut self.rng).copied().or(view.next) else { return };
-        let (requests, due) = self.reconnect.table_requests;
         let unknown = self.table.count_in_state(State::Unknown);
-        if unknown > UPDATES_MAX && self.now >= due {
-            self.reconnect.table_requests =
-                (requests + 1, self.now + config::TABLE_REQUEST_BACKOFF.wait(requests));
+        if unknown > UPDATES_MAX && self.now >= self.reconnect.table_request_due {
+            let wait = config::TABLE_REQUEST_BACKOFF.wait(self.reconnect.table_requests);
+            self.reconnect.table_requests += 1;
+            self.reconnect.table_request_due = self.now + wait;
             self.send_message(node, Message::Announce(FeedRequest::All), Vec::new());
         } else if unknown > UPDATES_MAX.max(self.table.len() / 2) {
             self.announce_to(node);
@@ -209,11 +206,8 @@ impl Liveness {
         );
         self.reconnect.last_queried = nodes.last().copied();
         for part in nodes.chunks(UPDATES_MAX) {
-            self.send_message(
-                node,
-                Message::Announce(FeedRequest::These(part.to_vec())),
-                Vec::new(),
-            );
+            let request = FeedRequest::These(part.to_vec());
+            self.send_message(node, Message::Announce(request), Vec::new());
         }
     }
 
@@ -248,10 +242,8 @@ impl Liveness {
             if self.now < deadline {
                 // Check again within one heartbeat interval, because the timeout shrinks as this
                 // host's health recovers.
-                self.timers.set_no_later_than(
-                    deadline.min(self.now + config::HEARTBEAT_INTERVAL),
-                    LivenessTimer::ExpireUnknown,
-                );
+                let next_check = deadline.min(self.now + config::HEARTBEAT_INTERVAL);
+                self.timers.set_no_later_than(next_check, LivenessTimer::ExpireUnknown);
             } else {
                 self.set_unseen_member_state(index, State::Down, StateReason::NeverHeard);
             }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::timers::LivenessTimer;
-use super::{Liveness, State, config};
+use super::{Liveness, config};
 
 impl Liveness {
     /// Limits the active view, unless the cluster is small enough to connect to all `members` at once.
@@ -39,21 +39,19 @@ impl Liveness {
     /// connections of a full view would be wasted. A member that stays unseen ends that wait.
     fn end_of_joins(&self) -> Duration {
         let unseen_since = self.unknown_members().map(|index| self.table.state_since(index)).min();
-        let since =
-            Some(unseen_since.unwrap_or(self.last_join)).filter(|since| *since > self.started);
-        since
-            .map_or(self.started, |since| since + config::JOIN_GAP)
-            .min(self.started + config::STARTUP_SLOWDOWN_MAX)
+        let joined_at = unseen_since.unwrap_or(self.last_join);
+        if joined_at <= self.started {
+            return self.started;
+        }
+        (joined_at + config::JOIN_GAP).min(self.started + config::STARTUP_SLOWDOWN_MAX)
     }
 
     /// Returns whether other members appear to be starting too: some are unseen, and one appeared
     /// recently. Their hosts are then busy, so this node keeps its longer startup timeouts.
     pub(super) fn are_others_starting(&self) -> bool {
-        self.table.count_in_state(State::Unknown) > 0
-            && self
-                .reconnect
-                .last_first_seen
-                .is_some_and(|seen_at| self.now < seen_at + config::UNKNOWN_TIMEOUT)
+        let last_first_seen = self.reconnect.last_first_seen;
+        self.table.has_unknown()
+            && last_first_seen.is_some_and(|seen_at| self.now < seen_at + config::UNKNOWN_TIMEOUT)
             && self.now < self.started + config::STARTUP_SLOWDOWN_MAX
     }
 
@@ -63,9 +61,7 @@ impl Liveness {
     /// stalls.
     pub(super) fn startup_grace_factor(&self) -> u32 {
         let last_start = self.reconnect.last_first_seen.unwrap_or(self.started);
-        match self.now < last_start + config::STARTUP_GRACE_PERIOD {
-            true => config::startup_grace_factor(self.table.len()),
-            false => 1,
-        }
+        let is_in_grace_period = self.now < last_start + config::STARTUP_GRACE_PERIOD;
+        if is_in_grace_period { config::startup_grace_factor(self.table.len()) } else { 1 }
     }
 }

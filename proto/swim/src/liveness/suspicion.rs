@@ -57,9 +57,10 @@ impl Liveness {
         !view.is_partial || view.contains(&node) || self.is_monitoring(node) || is_probing
     }
 
+    /// Probes an active member, and sets the timer that suspects it. Does nothing if it is already
+    /// probed on evidence that is at least as strong.
     pub(super) fn start_probing(&mut self, node: NodeId, evidence: Evidence) {
-        let Some(update) = self.known_update(&node).filter(|update| update.state.is_active())
-        else {
+        let Some(update) = self.known_update(&node).filter(|known| known.state.is_active()) else {
             return;
         };
         let now = self.now;
@@ -73,6 +74,7 @@ impl Liveness {
         details.evidence = Some(evidence);
         self.probe_indirectly(node);
         self.repeat_probe(node);
+
         let probe_time = match evidence {
             Evidence::Missed => config::INDIRECT_PROBE_TIMEOUT,
             Evidence::Unreachable => config::PROBE_TIMEOUT,
@@ -180,11 +182,8 @@ impl Liveness {
 
     /// Suspects a member that answered no probe, and notifies it.
     pub(super) fn suspect_member(&mut self, node: NodeId) {
-        let (Some(update), Some(evidence)) =
-            (self.known_update(&node), self.details_mut(node).evidence)
-        else {
-            return;
-        };
+        let Some(evidence) = self.details_mut(node).evidence else { return };
+        let Some(update) = self.known_update(&node) else { return };
         self.timers.cancel_member_timers(node, &[ProbeStep::RepeatProbe]);
         let side = self.monitor.stop_awaiting(node);
         if side.is_some() && evidence != Evidence::Refused {
@@ -193,25 +192,24 @@ impl Liveness {
         self.apply_update(update.with_state(State::Suspect), Cause::Silence);
         self.ping_suspect(node);
         self.probe_indirectly(node);
-        match evidence {
-            Evidence::Refused => {
-                self.set_suspicion_timer(node, self.refusal_timeouts(node).suspicion)
-            }
-            _ => self.set_suspicion_timer(node, config::suspicion_timeout(self.table.len())),
+        let timeout = match evidence {
+            Evidence::Refused => self.refusal_timeouts(node).suspicion,
+            _ => config::suspicion_timeout(self.table.len()),
+        };
+        self.set_suspicion_timer(node, timeout);
+        if let Some(side) = side {
+            self.probe_next_neighbours(side);
         }
-        side.into_iter().for_each(|side| self.probe_next_neighbours(side));
     }
 
     /// Sets the suspicion timeout. `base` is extended if the round trip to the member is long, or
     /// if this host is slow, seems to be losing packets or has just started.
     fn set_suspicion_timer(&mut self, node: NodeId, base: Duration) {
         let rtt = self.rtt(&node).unwrap_or(config::RTT_UNMEASURED);
-        let wait =
-            base.max(rtt * 4) * self.timers.suspicion_multiplier().max(self.grace_factor(node));
-        self.timers.set_no_later_than(
-            self.now + wait,
-            LivenessTimer::Member(node, ProbeStep::DeclareDown),
-        );
+        let factor = self.timers.suspicion_multiplier().max(self.grace_factor(node));
+        let deadline = self.now + base.max(rtt * 4) * factor;
+        self.timers
+            .set_no_later_than(deadline, LivenessTimer::Member(node, ProbeStep::DeclareDown));
     }
 
     pub(super) fn ping_suspect(&mut self, node: NodeId) {
@@ -223,13 +221,10 @@ impl Liveness {
     /// instead, because its refutation is on the way.
     pub(super) fn declare_down(&mut self, node: NodeId) {
         let Some(index) = self.table.index_of(&node) else { return };
-        let (Some(update), since) =
-            (self.table.current_update(index), self.table.state_since(index))
-        else {
-            return;
-        };
+        let Some(update) = self.table.current_update(index) else { return };
+        let suspected_at = self.table.state_since(index);
         let details = self.details_mut(node);
-        if details.last_heard > Some(since)
+        if details.last_heard > Some(suspected_at)
             && details.suspicion_extensions < config::SUSPICION_EXTENSIONS_MAX
         {
             details.suspicion_extensions += 1;
@@ -248,12 +243,12 @@ impl Liveness {
         // Full probing is limited to connected members and to a few at a time. Each suspicion moves
         // monitoring on to the next member, so a list of false suspicions could otherwise make this
         // node probe the whole ring.
-        match self.overlay.active_view().contains(&node) {
-            true if was_monitored && self.timers.active_probe_count() < config::CHECKS_MAX => {
+        if self.overlay.active_view().contains(&node) {
+            if was_monitored && self.timers.active_probe_count() < config::CHECKS_MAX {
                 self.start_probing(node, Evidence::Missed);
+            } else {
+                self.send_direct_probe(node);
             }
-            true => self.send_direct_probe(node),
-            false => {}
         }
         self.schedule_fallback_probe(node);
     }
@@ -286,10 +281,8 @@ impl Liveness {
                 self.set_suspicion_timer(node, config::gossip_refutation_time(self.table.len()));
             }
         } else {
-            self.timers.set_no_later_than(
-                self.now + config::PROBE_TIMEOUT,
-                LivenessTimer::Member(node, ProbeStep::FallbackProbe),
-            );
+            let timer = LivenessTimer::Member(node, ProbeStep::FallbackProbe);
+            self.timers.set_no_later_than(self.now + config::PROBE_TIMEOUT, timer);
         }
     }
 

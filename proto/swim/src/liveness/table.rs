@@ -96,7 +96,7 @@ impl Table {
         let rows = old_indexes
             .map(|old| old.map_or(Row::unknown(now), |index| self.rows[index]))
             .collect();
-        let gone =
+        let removed =
             self.ring.ids().iter().filter(|id| ring.index_of(id).is_none()).copied().collect();
         *self = Self { ring, me, rows, counts: [0; 5], view_hash_sum: 0 };
         for index in self.other_indexes() {
@@ -104,7 +104,7 @@ impl Table {
             self.view_hash_sum =
                 self.view_hash_sum.wrapping_add(self.view_hash_contribution(index));
         }
-        gone
+        removed
     }
 
     pub(super) fn ring(&self) -> &Ring {
@@ -137,6 +137,11 @@ impl Table {
 
     pub(super) fn count_in_state(&self, state: State) -> usize {
         self.counts[state as usize]
+    }
+
+    /// Returns whether any member has not been seen yet.
+    pub(super) fn has_unknown(&self) -> bool {
+        self.counts[State::Unknown as usize] != 0
     }
 
     pub(super) fn state(&self, index: RingIndex) -> State {
@@ -196,12 +201,12 @@ impl Table {
 
     pub(super) fn status(&self, index: RingIndex, details: Option<&MemberDetails>) -> MemberStatus {
         let row = &self.rows[index];
-        let plain =
+        let default_reason =
             if row.state == State::Unknown { StateReason::Taught } else { StateReason::Met };
         MemberStatus {
             state: row.state,
             since: self.state_since(index),
-            why: details.and_then(|details| details.reason.clone()).unwrap_or(plain),
+            why: details.and_then(|details| details.reason.clone()).unwrap_or(default_reason),
             boot: (row.boot != BOOT_UNKNOWN).then_some(row.boot),
             was_alive: row.flags & WAS_ALIVE != 0,
             heard: details.and_then(|details| details.last_heard),

@@ -155,12 +155,12 @@ impl Timers {
         self.health = (self.health + 2).min(HEALTH_WORST);
         // Postpone all timers by the length of the stall, except the heartbeat, which its receiver
         // is already waiting for.
-        let moved =
-            self.deadlines.iter_mut().filter(|(timer, _)| **timer != LivenessTimer::Heartbeat);
-        moved.for_each(|(_, deadline)| *deadline += late);
-        self.deadlines
-            .entry(LivenessTimer::Heartbeat)
-            .and_modify(|deadline| *deadline = now.max(*deadline));
+        for (timer, deadline) in &mut self.deadlines {
+            *deadline = match timer {
+                LivenessTimer::Heartbeat => now.max(*deadline),
+                _ => *deadline + late,
+            };
+        }
         self.queue = self.deadlines.iter().map(|(timer, deadline)| (*deadline, *timer)).collect();
     }
 

@@ -19,16 +19,18 @@ pub(super) enum Cause {
 }
 
 impl Liveness {
-    /// Applies an update about another member, unless a later one is known. Returns whether it was
-    /// new. New updates are gossiped, except a leave, which travels as its own signed message.
-    pub(super) fn apply_update(&mut self, update: MemberUpdate, cause: Cause) -> bool {
+    /// Applies an update about another member, unless a later one is known. New updates are gossiped,
+    /// except a leave, which travels as its own signed message.
+    pub(super) fn apply_update(&mut self, update: MemberUpdate, cause: Cause) {
         let node = update.generation.node;
-        let Some(index) = self.table.index_of(&node) else { return false };
+        let Some(index) = self.table.index_of(&node) else { return };
         let current = self.table.current_update(index);
         let from = self.table.state(index);
         if current.is_some_and(|current| !update.overrides(&current)) {
-            return false;
+            return;
         }
+
+        // These depend on the old state, so they are computed before the update is stored.
         let restarted =
             current.is_some_and(|current| current.generation.boot != update.generation.boot);
         let is_change = from != update.state || (restarted && update.state == State::Alive);
@@ -36,6 +38,7 @@ impl Liveness {
             is_change.then(|| self.transition_reason(index, update.state, restarted, cause));
         let was_monitored = update.state == State::Suspect && self.is_monitoring(node);
         self.table.store_update(index, update);
+
         // If this node never saw the member alive, it accepts a report that the member is down
         // without checking. It must not gossip that report, because others would count it as
         // independent confirmation.
@@ -64,7 +67,6 @@ impl Liveness {
         if let (State::Suspect, Cause::ReportedBy(_)) = (update.state, cause) {
             self.on_remote_suspicion(node, was_monitored);
         }
-        true
     }
 
     /// Changes the state of a member that this node has never heard of running.
@@ -85,15 +87,19 @@ impl Liveness {
         if update.generation > self.generation {
             return self.advance_generation_past(&update.generation);
         }
-        let is_present = update.generation == self.generation;
-        match update.state {
-            State::Alive if !is_present || update.incarnation <= self.incarnation => return,
-            State::Down | State::Left if is_present => self.renew_generation(),
-            _ if is_present && update.incarnation >= INCARNATION_LEFT - 1 => {
-                self.renew_generation()
+        if update.generation < self.generation {
+            // A report that an earlier generation failed is answered with the current one.
+            if update.state == State::Alive {
+                return;
             }
-            _ if is_present => self.incarnation = self.incarnation.max(update.incarnation + 1),
-            _ => {}
+        } else if update.state == State::Alive && update.incarnation <= self.incarnation {
+            return;
+        } else if matches!(update.state, State::Down | State::Left)
+            || update.incarnation >= INCARNATION_LEFT - 1
+        {
+            self.renew_generation();
+        } else {
+            self.incarnation = self.incarnation.max(update.incarnation + 1);
         }
         self.queue_urgent_update(self.generation.node);
     }
@@ -133,27 +139,24 @@ impl Liveness {
         let details = self.details.get(&self.table.node_id_at(index));
         match (to, cause) {
             (State::Alive, _) if restarted || !from.is_active() => {
+                let how = if restarted {
+                    RecoveryKind::Restarted
+                } else if details.is_some_and(|details| details.considered_us_down) {
+                    RecoveryKind::CutOff
+                } else {
+                    RecoveryKind::SameBoot
+                };
                 let away = self.now - self.table.state_since(index);
-                let how =
-                    match (restarted, details.is_some_and(|details| details.considered_us_down)) {
-                        (true, _) => RecoveryKind::Restarted,
-                        (false, true) => RecoveryKind::CutOff,
-                        (false, false) => RecoveryKind::SameBoot,
-                    };
-                StateReason::Back {
-                    after: if from.is_active() { Duration::ZERO } else { away },
-                    how,
-                }
+                let after = if from.is_active() { Duration::ZERO } else { away };
+                StateReason::Back { after, how }
             }
             (State::Alive, _) => StateReason::Answered,
             (State::Left, _) => StateReason::Goodbye,
             (_, Cause::ReportedBy(by)) => {
-                let silent =
-                    details.and_then(|details| details.last_heard).map(|heard| self.now - heard);
-                StateReason::Told {
-                    by,
-                    silent: silent.filter(|silent| *silent < config::VISIT_INTERVAL),
-                }
+                let last_heard = details.and_then(|details| details.last_heard);
+                let silent = last_heard.map(|heard_at| self.now - heard_at);
+                let silent = silent.filter(|silent| *silent < config::VISIT_INTERVAL);
+                StateReason::Told { by, silent }
             }
             _ => {
                 let tried = match details.and_then(|details| details.attempts.clone()) {

@@ -142,7 +142,8 @@ enum PendingRefresh {
     Search,
 }
 
-const SIDES: [Side; 2] = [Side::After, Side::Before];
+/// Both sides, in the order in which pairs of neighbours are stored.
+pub(crate) const SIDES: [Side; 2] = [Side::After, Side::Before];
 
 impl Overlay {
     /// Creates the overlay of a lone node. `view_max` limits the active view, and is raised to at
@@ -167,9 +168,9 @@ impl Overlay {
     /// Replaces the member set. `presence` gives the state for each ring index.
     pub fn set_members(&mut self, ring: Ring, presence: impl Fn(RingIndex) -> Presence) {
         (self.ring, self.me) = ring.with_node(self.ring.ids()[self.me]);
-        let of =
-            |ring_index| if ring_index == self.me { Presence::Away } else { presence(ring_index) };
-        self.presences = (0..self.ring.ids().len()).map(of).collect();
+        self.presences = (0..self.ring.ids().len())
+            .map(|index| if index == self.me { Presence::Away } else { presence(index) })
+            .collect();
         self.undialable.retain(|node| self.ring.index_of(node).is_some());
         self.rtts.retain(|node, _| self.ring.index_of(node).is_some());
         self.monitored = SIDES.map(|side| self.nearest_live_member(side));
@@ -190,20 +191,22 @@ impl Overlay {
     /// Updates the presence of the member at this ring index, which must not be the local node's.
     pub fn set_presence(&mut self, ring_index: RingIndex, presence: Presence) {
         let before = std::mem::replace(&mut self.presences[ring_index], presence);
-        for (index, side) in SIDES.into_iter().enumerate() {
-            self.monitored[index] = match self.monitored[index] {
-                Some(monitored) if monitored == ring_index => self.nearest_live_member(side),
-                Some(monitored)
-                    if self.ring.distance(self.me, monitored, side)
-                        < self.ring.distance(self.me, ring_index, side) =>
-                {
-                    continue;
-                }
-                _ if presence == Presence::Alive => Some(ring_index),
-                _ => continue,
-            };
+        for (slot, side) in SIDES.into_iter().enumerate() {
+            let monitored = self.monitored[slot];
+            let is_nearer = monitored.is_none_or(|monitored| {
+                self.ring.distance(self.me, ring_index, side)
+                    <= self.ring.distance(self.me, monitored, side)
+            });
+            if monitored == Some(ring_index) {
+                self.monitored[slot] = self.nearest_live_member(side);
+            } else if is_nearer && presence == Presence::Alive {
+                self.monitored[slot] = Some(ring_index);
+            } else {
+                continue;
+            }
             self.pending = self.pending.max(PendingRefresh::List);
         }
+
         if presence == Presence::Away {
             self.undialable.remove(&self.ring.ids()[ring_index]);
         } else if before == Presence::Away {
@@ -213,20 +216,17 @@ impl Overlay {
         // rebuild can be a neighbour without being in the view yet.
         let is_neighbour = self.neighbours.iter().any(|pair| pair.contains(&Some(ring_index)));
         if is_neighbour || self.view_indexes.binary_search(&ring_index).is_ok() {
-            let due = if presence == Presence::Away {
-                PendingRefresh::Search
-            } else {
-                PendingRefresh::List
+            let needed = match presence {
+                Presence::Away => PendingRefresh::Search,
+                _ => PendingRefresh::List,
             };
-            self.pending = self.pending.max(due);
+            self.pending = self.pending.max(needed);
         }
     }
 
     /// Records an established connection to a member and its round-trip time.
     pub fn record_rtt(&mut self, node: NodeId, rtt: Duration) {
-        let Some(ring_index) =
-            self.ring.index_of(&node).filter(|ring_index| *ring_index != self.me)
-        else {
+        let Some(ring_index) = self.ring.index_of(&node).filter(|index| *index != self.me) else {
             return;
         };
         if self.undialable.remove(&node) && self.presences[ring_index] != Presence::Away {
@@ -263,30 +263,19 @@ impl Overlay {
     /// Brings the active view up to date. Call it once after a batch of inputs.
     pub fn refresh(&mut self) {
         let is_partial = self.ring.ids().len() - 1 > self.view_max;
-        match std::mem::replace(&mut self.pending, PendingRefresh::Nothing) {
+        match self.pending {
             PendingRefresh::Nothing => return,
             PendingRefresh::List => {}
-            PendingRefresh::Search => {
-                let rings = match (self.is_starting, is_partial) {
-                    (true, _) => ring_count(self.view_max).min(STARTUP_RINGS),
-                    (false, true) => ring_count(self.view_max),
-                    (false, false) => 0,
-                };
-                self.neighbours = vec![[None; 2]; rings];
-                for ring_index in 0..self.presences.len() {
-                    if self.presences[ring_index] != Presence::Away {
-                        self.consider_neighbour(ring_index);
-                    }
-                }
-                self.pending = PendingRefresh::Nothing;
-            }
+            PendingRefresh::Search => self.search_neighbours(is_partial),
         }
+        self.pending = PendingRefresh::Nothing;
 
-        let mut indexes: BTreeSet<RingIndex> = match is_partial || self.is_starting {
-            true => self.neighbours.iter().flatten().flatten().copied().collect(),
-            false => (0..self.presences.len())
+        let mut indexes: BTreeSet<RingIndex> = if is_partial || self.is_starting {
+            self.neighbours.iter().flatten().flatten().copied().collect()
+        } else {
+            (0..self.presences.len())
                 .filter(|&index| self.presences[index] != Presence::Away)
-                .collect(),
+                .collect()
         };
         if !self.is_starting {
             indexes.extend(self.nearby_members(&indexes));
@@ -303,6 +292,21 @@ impl Overlay {
         self.view_indexes = indexes.into_iter().collect();
     }
 
+    /// Finds this node's neighbours on each ring among all members that are not away.
+    fn search_neighbours(&mut self, is_partial: bool) {
+        let rings = match (self.is_starting, is_partial) {
+            (true, _) => ring_count(self.view_max).min(STARTUP_RINGS),
+            (false, true) => ring_count(self.view_max),
+            (false, false) => 0,
+        };
+        self.neighbours = vec![[None; 2]; rings];
+        for ring_index in 0..self.presences.len() {
+            if self.presences[ring_index] != Presence::Away {
+                self.consider_neighbour(ring_index);
+            }
+        }
+    }
+
     fn nearest_live_member(&self, side: Side) -> Option<RingIndex> {
         self.ring
             .around(self.me, side)
@@ -317,29 +321,30 @@ impl Overlay {
         let is_unreached = self.undialable.contains(&self.ring.ids()[ring_index]);
         let rings = if is_unreached { self.neighbours.len().min(1) } else { self.neighbours.len() };
         for ring in 0..rings {
-            let own = position_on_ring(&self.ring, ring, self.me);
-            let ahead =
-                |ring_index| position_on_ring(&self.ring, ring, ring_index).wrapping_sub(own);
-            let [after, before] = self.neighbours[ring];
-            let after =
-                after.filter(|after| ahead(*after) <= ahead(ring_index)).or(Some(ring_index));
-            let before =
-                before.filter(|before| ahead(*before) >= ahead(ring_index)).or(Some(ring_index));
-            self.neighbours[ring] = [after, before];
+            // The successor is the fewest steps ahead, and the predecessor the most.
+            let origin = position_on_ring(&self.ring, ring, self.me);
+            let steps_to = |index| position_on_ring(&self.ring, ring, index).wrapping_sub(origin);
+            let [successor, predecessor] = &mut self.neighbours[ring];
+            if successor.is_none_or(|current| steps_to(ring_index) < steps_to(current)) {
+                *successor = Some(ring_index);
+            }
+            if predecessor.is_none_or(|current| steps_to(ring_index) > steps_to(current)) {
+                *predecessor = Some(ring_index);
+            }
         }
     }
 
     /// Returns the members with a short round-trip time to add to the view, excluding those already
     /// selected.
     fn nearby_members(&self, selected: &BTreeSet<RingIndex>) -> Vec<RingIndex> {
-        let mut usual: Vec<Duration> =
+        let mut rtts: Vec<Duration> =
             selected.iter().filter_map(|&index| self.rtt(&self.ring.ids()[index])).collect();
-        usual.sort_unstable();
-        let Some(usual) = usual.get(usual.len() / 2) else { return Vec::new() };
+        rtts.sort_unstable();
+        let Some(median) = rtts.get(rtts.len() / 2) else { return Vec::new() };
 
         let mut near = Vec::new();
         for (node, &rtt) in &self.rtts {
-            if (rtt * NEAR_FACTOR).max(rtt + NEAR_MARGIN) <= *usual
+            if (rtt * NEAR_FACTOR).max(rtt + NEAR_MARGIN) <= *median
                 && !self.undialable.contains(node)
                 && let Some(ring_index) = self.ring.index_of(node)
                 && self.presences[ring_index] == Presence::Alive
@@ -367,8 +372,8 @@ fn position_on_ring(members: &Ring, ring: usize, ring_index: RingIndex) -> u64 {
     let id = leading_bits(&members.ids()[ring_index]);
     let hash = mix64(id ^ mix64(ring as u64));
     let bits = circle_bits(members.ids().len());
-    let of_circle = if ring.is_multiple_of(CIRCLE_RING_EVERY) { !(u64::MAX >> bits) } else { 0 };
-    (id & of_circle) | (hash & !of_circle)
+    let prefix_mask = if ring.is_multiple_of(CIRCLE_RING_EVERY) { !(u64::MAX >> bits) } else { 0 };
+    (id & prefix_mask) | (hash & !prefix_mask)
 }
 
 /// Returns the length of the ID prefix that divides a cluster of this size into circles: groups of
