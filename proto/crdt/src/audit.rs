@@ -49,9 +49,9 @@ impl AuditScope {
             if scope.from.contains_key(&writer) {
                 continue;
             }
-            let seen = change.based_on.values().flatten().chain(&change.removals_seen);
-            let seen = seen.filter_map(|dot| replica.change(dot)).map(|seen| seen.at);
-            let mut times = seen.chain([change.at]).map(|at| at.wall_ms());
+            let references = change.based_on.values().flatten().chain(&change.removals_seen);
+            let seen_times = references.filter_map(|dot| replica.change(dot)).map(|seen| seen.at);
+            let mut times = seen_times.chain([change.at]).map(|at| at.wall_ms());
             if times.any(|at_ms| (since_ms..=now_ms).contains(&at_ms)) {
                 scope.from.insert(writer, seq);
             } else if change.at.wall_ms() > now_ms {
@@ -79,9 +79,9 @@ impl AuditScope {
     /// exist only as copies embedded in equivocation evidence are included regardless of their
     /// time.
     pub fn changes<'r>(&self, replica: &'r Replica) -> impl Iterator<Item = &'r SignedChange> {
-        let keys = self.others.iter().chain([&self.node]);
-        let signed = keys
-            .flat_map(|key| replica.signed_by(*key))
+        let signers = self.others.iter().chain([&self.node]);
+        let signed = signers
+            .flat_map(|signer| replica.signed_by(*signer))
             .filter(|change| self.contains(&change.dot));
         let quoting =
             replica.documents("@member/").flat_map(|(_, record)| record.siblings(QUOTED_FIELD));
@@ -90,8 +90,9 @@ impl AuditScope {
             (signer == self.node || self.others.contains(&signer))
                 && !replica.change(&change.dot).is_some_and(|kept| kept.is_same_change(change))
         });
-        signed
-            .chain(BTreeMap::from_iter(quoted.map(|change| (change.hash(), change))).into_values())
+        // Several nodes may have quoted the same change.
+        let quoted_by_hash = BTreeMap::from_iter(quoted.map(|change| (change.hash(), change)));
+        signed.chain(quoted_by_hash.into_values())
     }
 
     /// Returns an undo plan for each settings document that the changes in scope touched. If
@@ -111,7 +112,7 @@ impl AuditScope {
         })
     }
 
-    /// Returns as many undo edits as fit in one commit, reserving space for `others` more changes.
+    /// Returns as many undo edits as fit in one commit, reserving space for `reserved_changes` more changes.
     /// Once these are written, the next call returns the rest.
     pub fn undo_edits(
         &self,
@@ -119,15 +120,13 @@ impl AuditScope {
         below: Option<&Path>,
         reserved_changes: usize,
     ) -> Vec<(Path, Edit)> {
-        let edits = self.undo_plans(replica, below).filter_map(|(path, plan)| {
-            let edit = plan.into_edit();
-            edit.map(|edit| (path.clone(), edit))
-        });
+        let plans = self.undo_plans(replica, below);
+        let edits = plans.filter_map(|(path, plan)| Some((path.clone(), plan.into_edit()?)));
         take_one_commit(edits, reserved_changes)
     }
 }
 
-/// Takes as many of `edits` as fit in one commit, reserving space for `others` more changes.
+/// Takes as many of `edits` as fit in one commit, reserving space for `reserved_changes` more changes.
 pub fn take_one_commit(
     edits: impl Iterator<Item = (Path, Edit)>,
     reserved_changes: usize,
@@ -167,8 +166,8 @@ impl Replica {
         let first = Writer { node, incarnation: 0 };
         let last = Writer { node, incarnation: u64::MAX };
         let logged = self.log.range(first..=last).flat_map(|(_, log)| log.values());
-        let settled = Dot { writer: first, seq: 0 }..=Dot { writer: last, seq: u64::MAX };
-        logged.chain(self.stable.range(settled).map(|(_, change)| change))
+        let dots = Dot { writer: first, seq: 0 }..=Dot { writer: last, seq: u64::MAX };
+        logged.chain(self.stable.range(dots).map(|(_, change)| change))
     }
 }
 

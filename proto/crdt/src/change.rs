@@ -23,7 +23,6 @@ mod signing;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::{fmt, mem};
 
@@ -85,12 +84,12 @@ pub(super) struct DetachedValue {
     hash: ByteArray<32>,
     /// Bytes saved by omitting the value; 0 if it is already omitted.
     #[serde(skip)]
-    weight: usize,
+    omittable_bytes: usize,
 }
 
 impl DetachedValue {
     fn from_encoded(value: &[u8]) -> Self {
-        Self { hash: value_hash(value), weight: bytes_saved_by_omitting(value.len()) }
+        Self { hash: value_hash(value), omittable_bytes: bytes_saved_by_omitting(value.len()) }
     }
 }
 
@@ -145,13 +144,9 @@ impl Actor {
 
     /// Interns the actor, so that consecutive changes share one allocation.
     pub(super) fn intern(self) -> Arc<Self> {
-        let Ok(actor) = ACTORS.with_borrow_mut(|actors| {
-            actors.get_or_try_insert(
-                |cached| **cached == self,
-                || Ok::<_, Infallible>(Arc::new(self.clone())),
-            )
-        });
-        actor
+        ACTORS.with_borrow_mut(|actors| {
+            actors.get_or_insert(|cached| **cached == self, || Arc::new(self.clone()))
+        })
     }
 }
 
@@ -184,8 +179,8 @@ pub struct Change {
     pub set: SmallMap<Field, Value>,
     /// Hashes of the large values that are stored after the signed body. A hash stays even if its
     /// value was dropped.
-    #[serde(default, skip_serializing_if = "SmallMap::is_empty")]
-    pub(super) apart: SmallMap<Field, DetachedValue>,
+    #[serde(rename = "apart", default, skip_serializing_if = "SmallMap::is_empty")]
+    pub(super) detached: SmallMap<Field, DetachedValue>,
     /// The fields that the change deletes.
     #[serde(default, skip_serializing_if = "SmallSet::is_empty")]
     pub unset: SmallSet<Field>,
@@ -271,7 +266,17 @@ impl Change {
 
     /// Returns the fields whose values this abridged copy omits.
     pub fn omitted_fields(&self) -> impl Iterator<Item = &Field> {
-        self.apart.keys().filter(|field| !self.set.contains_key(*field))
+        self.detached.keys().filter(|field| !self.set.contains_key(*field))
+    }
+
+    /// Returns whether this copy omits any value.
+    pub(super) fn is_abridged(&self) -> bool {
+        self.omitted_fields().next().is_some()
+    }
+
+    /// Returns the earlier removals that this removal replaces; see [`Self::takes_over`].
+    pub(super) fn replaced_removals(&self) -> &[Dot] {
+        self.takes_over.as_ref().unwrap_or(&self.removals_seen)
     }
 
     /// Returns the dots of all changes that this one references as seen.
@@ -337,9 +342,6 @@ impl SignedHead {
     }
 
     /// Decodes a signed head.
-    ///
-    /// # Errors
-    /// [`DecodeError`] if the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(bytes, SIGNED_HEAD_BYTES_MAX)
     }
@@ -377,6 +379,7 @@ pub(super) fn sign_all(changes: &[SignedChange], key: &Keypair) {
         let bodies = Vec::from_iter(batch.iter().map(|change| change.0.hash));
         let signatures = Signature::sign_batch(key, first.datacenter, &first.dot, &bodies);
         for (change, signature) in batch.iter().zip(signatures) {
+            // A change that is signed already keeps its signature.
             let _ = change.0.signature.set(signature);
         }
     }
@@ -406,10 +409,14 @@ pub(super) fn sign_again_in_batches(changes: &[SignedChange], key: &Keypair) -> 
 impl SignedChange {
     /// Wraps a new change, which must have all of its values. Sign it later with [`sign_all`].
     pub(super) fn unsigned(mut change: Change) -> Self {
-        let large = change.set.iter().filter(|(_, value)| !is_inline_value(value));
-        let encoded = large.map(|(field, value)| (field.clone(), codec::encode(value)));
-        change.apart =
-            encoded.map(|(field, bytes)| (field, DetachedValue::from_encoded(&bytes))).collect();
+        change.detached = change
+            .set
+            .iter()
+            .filter(|(_, value)| !is_inline_value(value))
+            .map(|(field, value)| {
+                (field.clone(), DetachedValue::from_encoded(&codec::encode(value)))
+            })
+            .collect();
         let body = codec::encode(&change);
         let hash = body_hash(&body);
         let size = encoded_size(&body, &change);
@@ -440,36 +447,33 @@ impl SignedChange {
         let size = encoded_size(envelope.body, &change);
         // Only the body and the values need to be compared, because the rest of the envelope has
         // only one valid encoding.
-        let is_same = codec::encodes_to(&change, envelope.body)
-            && change.apart.keys().zip(values).all(|(field, bytes)| {
-                let both = change.set.get(field).zip(*bytes);
-                both.is_none_or(|(value, bytes)| codec::encodes_to(value, bytes))
+        let is_reproducible = codec::encodes_to(&change, envelope.body)
+            && change.detached.keys().zip(values).all(|(field, encoded)| {
+                match (change.set.get(field), encoded) {
+                    (Some(value), Some(encoded)) => codec::encodes_to(value, encoded),
+                    _ => true,
+                }
             });
-        let signature = envelope.signature.into();
-        let bytes = (!is_same).then(|| bytes.into());
+        let signature = OnceLock::from(envelope.signature);
+        let bytes = if is_reproducible { None } else { Some(bytes.into()) };
         let quoted = change.decode_quoted_change();
         Self(Arc::new(SignedChangeInner { change, hash, signature, size, bytes, quoted }))
     }
 
-    /// Decodes a change from an untrusted source, and verifies its signature and values.
-    ///
-    /// # Errors
-    /// [`ChangeError`] if the change is invalid. No input causes a panic.
+    /// Decodes a change from an untrusted source, and verifies its signature and values. No input
+    /// causes a panic.
     pub fn verify(bytes: Arc<[u8]>) -> Result<Self, ChangeError> {
         Self::verify_next(&bytes, &mut SignatureCache::default())
     }
 
     /// Like [`verify`](Self::verify), with a cache for changes that share a batch signature.
-    ///
-    /// # Errors
-    /// [`ChangeError`] if the change is invalid. No input causes a panic.
     pub fn verify_next(bytes: &[u8], cache: &mut SignatureCache) -> Result<Self, ChangeError> {
         let (envelope, values) = Envelope::split_from_values(bytes)?;
         let (change, values) = decode_parts(envelope.body, values)?;
-        let body = body_hash(envelope.body);
-        envelope.signature.verify_change(change.datacenter, &change.dot, &body, cache)?;
+        let hash = body_hash(envelope.body);
+        envelope.signature.verify_change(change.datacenter, &change.dot, &hash, cache)?;
 
-        for (detached, value) in change.apart.values().zip(&values) {
+        for (detached, value) in change.detached.values().zip(&values) {
             if let Some(value) = value
                 && detached.hash != value_hash(value)
             {
@@ -479,42 +483,38 @@ impl SignedChange {
             }
         }
 
-        let change = Self::from_parts(change, envelope, &values, body, bytes);
+        let change = Self::from_parts(change, envelope, &values, hash, bytes);
         change.check_limits()?;
         Ok(change)
     }
 
     /// Checks the limits that depend only on the change itself, and so are the same on every node.
-    ///
-    /// # Errors
-    /// [`ChangeError`] naming the limit that is exceeded.
     pub(super) fn check_limits(&self) -> Result<(), ChangeError> {
-        let change = &**self;
-        check_well_formed(change)?;
-        let size_max = match is_small_record(&change.path) {
-            true if change.is_equivocation_evidence() => 2 * RECORD_CHANGE_BYTES_MAX,
+        check_well_formed(self)?;
+        let is_record = is_small_record(&self.path);
+        let size_max = match is_record {
+            true if self.is_equivocation_evidence() => 2 * RECORD_CHANGE_BYTES_MAX,
             true => RECORD_CHANGE_BYTES_MAX,
             false => CHANGE_BYTES_MAX,
         };
         if self.size_bytes() > size_max {
             return Err(ChangeError::Content("it exceeds the size limit"));
         }
-        if is_small_record(&change.path)
-            && (change.remove
-                || change.unset.iter().any(|field| field.as_str() != UNSETTABLE_FIELD))
+        if is_record
+            && (self.remove || self.unset.iter().any(|field| field.as_str() != UNSETTABLE_FIELD))
         {
             return Err(ChangeError::Content(
                 "the change tries to delete an internal record of the \
                  cluster, or one of its fields",
             ));
         }
-        if change.references().count() > max_references(&change.path) {
+        if self.references().count() > max_references(&self.path) {
             return Err(ChangeError::Content("the change depends on too many other changes"));
         }
-        if change.set.len() > FIELDS_MAX {
+        if self.set.len() > FIELDS_MAX {
             return Err(ChangeError::Content("it sets too many fields"));
         }
-        if change.is_equivocation_evidence() && !change.has_valid_evidence() {
+        if self.is_equivocation_evidence() && !self.has_valid_evidence() {
             return Err(ChangeError::Content("its proof of conflicting signatures is invalid"));
         }
         Ok(())
@@ -522,14 +522,11 @@ impl SignedChange {
 
     /// Decodes a change from local storage, which was verified before it was stored. Checks neither
     /// the signature nor the value hashes.
-    ///
-    /// # Errors
-    /// [`ChangeError`] if the bytes cannot be decoded.
     pub fn decode_trusted(bytes: Arc<[u8]>) -> Result<Self, ChangeError> {
         let (envelope, values) = Envelope::split_from_values(&bytes)?;
         let (change, values) = decode_parts(envelope.body, values)?;
-        let body = body_hash(envelope.body);
-        Ok(Self::from_parts(change, envelope, &values, body, &bytes))
+        let hash = body_hash(envelope.body);
+        Ok(Self::from_parts(change, envelope, &values, hash, &bytes))
     }
 
     /// Returns an abridged copy that omits the values of `fields`. Inline values cannot be omitted.
@@ -537,7 +534,7 @@ impl SignedChange {
         let bytes = self.bytes();
         let (envelope, values) = Envelope::split_from_values(&bytes).expect("it was read before");
         let (_, mut values) = decode_parts(envelope.body, values).expect("it was read before");
-        for (field, value) in self.apart.keys().zip(&mut values) {
+        for (field, value) in self.detached.keys().zip(&mut values) {
             if fields.contains(field) {
                 *value = None;
             }
@@ -587,7 +584,7 @@ impl SignedChange {
 
     /// Returns the bytes saved by omitting a field's value, or 0 if it cannot be omitted.
     pub fn omittable_bytes(&self, field: &Field) -> usize {
-        self.apart.get(field).map_or(0, |apart| apart.weight)
+        self.detached.get(field).map_or(0, |value| value.omittable_bytes)
     }
 
     /// Returns the wire and disk encoding. Each call encodes the change again.
@@ -599,9 +596,6 @@ impl SignedChange {
     }
 
     /// Like [`bytes`](Self::bytes), but returns a `Vec` for embedding in a larger message.
-    ///
-    /// # Panics
-    /// See [`bytes`](Self::bytes).
     pub fn encoded(&self) -> Vec<u8> {
         if let Some(bytes) = &self.0.bytes {
             return bytes.to_vec();
@@ -626,23 +620,24 @@ impl SignedChange {
 fn encoded_size(body: &[u8], change: &Change) -> u32 {
     // The size of the array header depends on the number of values. See "array format family" in
     // the MessagePack specification.
-    let head = match change.apart.len() {
+    let array_header = match change.detached.len() {
         0 => 0,
         1..16 => 1,
         _ => 3,
     };
-    let values: usize = change.apart.values().map(|apart| apart.weight + 1).sum();
-    let size = HEAD_BYTES + body.len() + head + values;
+    // An omitted value still takes one byte, for its nil.
+    let values: usize = change.detached.values().map(|value| value.omittable_bytes + 1).sum();
+    let size = HEAD_BYTES + body.len() + array_header + values;
     u32::try_from(size).expect("the bounds of a document are far less")
 }
 
 /// Size of the envelope before the body, in bytes, without the signature's Merkle audit path.
 const HEAD_BYTES: usize = 1 + 2 + SIGNATURE_LEN + 4;
 
-/// Encodes the large values that follow the body, in the order of their hashes in `change.apart`.
+/// Encodes the large values that follow the body, in the order of their hashes in `change.detached`.
 fn encode_detached_values(change: &Change) -> Vec<Option<ByteBuf>> {
-    let values = change.apart.iter().map(|(field, apart)| {
-        let mut bytes = Vec::with_capacity(apart.weight + 1);
+    let values = change.detached.iter().map(|(field, value)| {
+        let mut bytes = Vec::with_capacity(value.omittable_bytes + 1);
         codec::append(&mut bytes, change.set.get(field)?);
         Some(bytes.into())
     });
@@ -705,18 +700,19 @@ impl<'a> Envelope<'a> {
     }
 }
 
-/// Appends an encoded change to `bytes`. The `body` callback writes the body.
+/// Appends an encoded change to `bytes`.
 fn append_encoded_change(
     bytes: &mut Vec<u8>,
     signature: &Signature,
-    body: impl FnOnce(&mut Vec<u8>),
+    append_body: impl FnOnce(&mut Vec<u8>),
     values: &[impl Serialize],
 ) {
     bytes.push(VERSION);
     signature.append_to(bytes);
+    // A placeholder for the body's length, which is known only once the body is written.
     bytes.extend_from_slice(&[0; 4]);
     let start = bytes.len();
-    body(bytes);
+    append_body(bytes);
     let length = u32::try_from(bytes.len() - start).expect("the bounds of a document are far less");
     bytes[start - 4..start].copy_from_slice(&length.to_be_bytes());
     if !values.is_empty() {
@@ -725,35 +721,35 @@ fn append_encoded_change(
 }
 
 /// Decodes the body and the detached values. Returns the change and the encoding of each value, in
-/// the order of `apart`.
+/// the order of [`Change::detached`].
 fn decode_parts<'b>(
     body: &[u8],
-    detached: &'b [u8],
+    trailer: &'b [u8],
 ) -> Result<(Change, Vec<DetachedBytes<'b>>), ChangeError> {
     let mut change = codec::decode::<Change>(body, CHANGE_BYTES_MAX)?;
-    let values: Vec<DetachedBytes> = match detached {
-        [] => Vec::new(),
-        detached => codec::decode(detached, CHANGE_BYTES_MAX)?,
-    };
-    if values.len() != change.apart.len() {
+    let values: Vec<DetachedBytes> =
+        if trailer.is_empty() { Vec::new() } else { codec::decode(trailer, CHANGE_BYTES_MAX)? };
+    if values.len() != change.detached.len() {
         return Err(ChangeError::Content(
             "the change has a different number of values than of hashes",
         ));
     }
     // With a non-canonical encoding, omitting a value could make the change larger.
-    if values.is_empty() != detached.is_empty()
-        || !values.is_empty() && !codec::encodes_to(&values, detached)
-    {
+    let is_canonical =
+        if values.is_empty() { trailer.is_empty() } else { codec::encodes_to(&values, trailer) };
+    if !is_canonical {
         return Err(ChangeError::Content("the change's values are not in canonical encoding"));
     }
-    if change.apart.keys().any(|field| change.set.contains_key(field)) {
+    if change.detached.keys().any(|field| change.set.contains_key(field)) {
         return Err(ChangeError::Content("it sets one field twice"));
     }
+
+    // Add the detached values to the inline ones.
     let mut set = Vec::with_capacity(change.set.len() + values.len());
     set.extend(mem::take(&mut change.set));
-    for ((field, apart), value) in change.apart.iter_mut().zip(&values) {
+    for ((field, detached), value) in change.detached.iter_mut().zip(&values) {
         if let Some(value) = value {
-            apart.weight = bytes_saved_by_omitting(value.len());
+            detached.omittable_bytes = bytes_saved_by_omitting(value.len());
             set.push((field.clone(), codec::decode(value, CHANGE_BYTES_MAX)?));
         }
     }
@@ -797,22 +793,17 @@ fn check_well_formed(change: &Change) -> Result<(), ChangeError> {
 /// Returns whether the causal context is valid: it covers only touched fields, references only
 /// earlier changes of its own writer, and lists each writer once, in sorted order.
 fn has_valid_context(change: &Change) -> bool {
-    let removals = [Some(&change.removals_seen), change.takes_over.as_ref()];
-    let mut contexts = change.based_on.values().chain(removals.into_iter().flatten());
-    if !contexts.all(|dots| dots.is_sorted_by(|a, b| a.writer < b.writer)) {
-        return false;
-    }
-
-    let seen = change.removals_seen.iter().chain(change.takes_over.iter().flatten());
-    let mut referenced = change.based_on.values().flatten().chain(seen);
-    let touches_every_base = change.remove
+    let mut contexts =
+        change.based_on.values().chain([&change.removals_seen]).chain(&change.takes_over);
+    let is_sorted = contexts.all(|dots| dots.is_sorted_by(|a, b| a.writer < b.writer));
+    let covers_only_touched_fields = change.remove
         || change.based_on.keys().all(|field| {
             change.set.contains_key(field)
-                || change.apart.contains_key(field)
+                || change.detached.contains_key(field)
                 || change.unset.contains(field)
         });
-    touches_every_base
-        && referenced.all(|dot| dot.writer != change.dot.writer || dot.seq < change.dot.seq)
+    let references_own_future = change.references().any(|dot| dot.covers(&change.dot));
+    is_sorted && covers_only_touched_fields && !references_own_future
 }
 
 /// Hashes a body as a Merkle tree leaf. The 0 prefix distinguishes leaves from inner nodes (RFC
@@ -832,12 +823,12 @@ fn value_hash(value: &[u8]) -> ByteArray<32> {
 /// Returns the bytes saved by omitting a value of this length: the value and its header, minus one
 /// byte for the nil that replaces them. See "bin format family" in the MessagePack specification.
 fn bytes_saved_by_omitting(length: usize) -> usize {
-    let head = match length {
+    let header = match length {
         0..0x100 => 2,
         0x100..0x1_0000 => 3,
         _ => 5,
     };
-    head + length - 1
+    header + length - 1
 }
 
 #[cfg(test)]
@@ -860,7 +851,7 @@ mod tests {
                 ("export".parse().unwrap(), json!("/srv/".repeat(20))),
             ]
             .into(),
-            apart: SmallMap::default(),
+            detached: SmallMap::default(),
             unset: ["old".parse().unwrap()].into(),
             remove: false,
             based_on: SmallMap::default(),
@@ -990,7 +981,7 @@ mod tests {
                 .collect();
             let whole = SignedChange::sign(change, &key);
             assert_eq!(whole.size_bytes(), whole.bytes().len(), "{count}");
-            let some = whole.apart.keys().take(3).cloned().collect();
+            let some = whole.detached.keys().take(3).cloned().collect();
             let abridged = whole.without_values(&some);
             assert_eq!(abridged.size_bytes(), abridged.bytes().len(), "{count}");
         }

@@ -91,15 +91,17 @@ impl HoldbackQueue {
     /// Holds back a change of the commit that ends at sequence number `last`.
     pub(super) fn hold_change(&mut self, dot: Dot, last: u64, now: Duration) {
         let commits = self.0.entry(dot.writer).or_default();
-        let new =
-            || PartialCommit { first_arrival: now, latest_arrival: now, seqs: BTreeSet::new() };
-        let waiting = commits.entry(last).or_insert_with(new);
+        let waiting = commits.entry(last).or_insert_with(|| PartialCommit {
+            first_arrival: now,
+            latest_arrival: now,
+            seqs: BTreeSet::new(),
+        });
         waiting.latest_arrival = now;
         waiting.seqs.insert(dot.seq);
     }
 
     /// Releases the changes whose commits are complete, given that all of the writer's changes up
-    /// to `seen` have arrived.
+    /// to `seen_seq` have arrived.
     pub(super) fn take_completed(&mut self, writer: Writer, seen_seq: u64) -> Vec<Dot> {
         let Some(commits) = self.0.get_mut(&writer) else { return Vec::new() };
         let mut complete = Vec::new();
@@ -120,22 +122,17 @@ impl HoldbackQueue {
 
     /// Returns whether a change is held back.
     pub(super) fn contains(&self, dot: &Dot) -> bool {
-        let commits = self.0.get(&dot.writer);
-        commits.is_some_and(|c| c.values().any(|waiting| waiting.seqs.contains(&dot.seq)))
+        let Some(commits) = self.0.get(&dot.writer) else { return false };
+        commits.values().any(|waiting| waiting.seqs.contains(&dot.seq))
     }
 
     /// Releases the changes that have waited too long.
     pub(super) fn take_overdue(&mut self, now: Duration) -> Vec<Dot> {
         let mut overdue = Vec::new();
-        for (writer, commits) in &mut self.0 {
-            commits.retain(|_, waiting| {
-                let waits = now < waiting.deadline();
-                if !waits {
-                    let seqs = waiting.seqs.iter();
-                    overdue.extend(seqs.map(|seq| Dot { writer: *writer, seq: *seq }));
-                }
-                waits
-            });
+        for (&writer, commits) in &mut self.0 {
+            for (_, commit) in commits.extract_if(.., |_, commit| commit.deadline() <= now) {
+                overdue.extend(commit.seqs.into_iter().map(|seq| Dot { writer, seq }));
+            }
         }
         self.0.retain(|_, commits| !commits.is_empty());
         overdue

@@ -85,19 +85,20 @@ impl Replica {
 mod tests {
     use serde_json::{Value, json};
 
-    use super::super::{
-        Edit, GcWatermark, Limits, PendingConfirm, Replica, SmallMap, TrialMode, VersionVector,
-    };
+    use super::super::{Edit, Limits, PendingConfirm, Replica, SmallMap, TrialMode, VersionVector};
     use super::*;
     use crate::tests::laws::{
-        DC, new_replica, node_key, set_field_edit, test_actor, test_field, test_path, time_at_ms,
+        load_replica, new_replica, node_key, set_field_edit, test_field, test_path, time_at_ms,
+        write_edit,
     };
 
-    fn write_edit(node: &mut Replica, edit: Edit, at_ms: u64) -> SignedChange {
-        let written = node
-            .write(&test_path(), edit, test_actor(), 1, time_at_ms(at_ms))
-            .expect("within all bounds");
-        written.0.change.expect("it says something new")
+    /// Returns two replicas that both have the value 1, which the first wrote.
+    fn synced_pair() -> (Replica, Replica) {
+        let mut writer = new_replica(0);
+        let mut other = new_replica(1);
+        let first = write_edit(&mut writer, set_field_edit(0, 1), 1000);
+        let _ = other.merge(first, false, time_at_ms(1000));
+        (writer, other)
     }
 
     fn current_value(node: &Replica) -> Option<Value> {
@@ -134,18 +135,8 @@ mod tests {
         // A node that receives the trial late, or reloads from disk, reaches the same state.
         let mut late = new_replica(2);
         let _ = late.merge(trial.clone(), false, time_at_ms(70_000));
-        let limits = Limits::default();
-        let seen = VersionVector::default();
-        let disk = [first, trial];
-        let back = Replica::load(
-            DC,
-            node_key(0),
-            limits,
-            disk,
-            seen,
-            GcWatermark::default(),
-            time_at_ms(70_000),
-        );
+        let back =
+            load_replica(0, Limits::default(), [first, trial], VersionVector::default(), 70_000);
         assert_eq!((current_value(&late), current_value(&back)), (Some(json!(1)), Some(json!(1))));
         let document = back.document(&test_path()).unwrap();
         let then = |trials| document.at_time(60_000, 70_000, trials).0.get("a").cloned();
@@ -209,10 +200,7 @@ mod tests {
     /// with it at first, and wins once the trial expires.
     #[test]
     fn expired_trial_causes_no_conflict() {
-        let mut a = new_replica(0);
-        let mut b = new_replica(1);
-        let first = write_edit(&mut a, set_field_edit(0, 1), 1000);
-        let _ = b.merge(first, false, time_at_ms(1000));
+        let (mut a, mut b) = synced_pair();
         let other = write_edit(&mut b, set_field_edit(0, 5), 2000);
         let trial = write_edit(&mut a, trial_edit(2, 61_000), 3000);
         let _ = a.merge(other, false, time_at_ms(3000));
@@ -246,10 +234,7 @@ mod tests {
     /// On expiry, the field must revert to the permanent write.
     #[test]
     fn trial_on_a_conflict_reverts_to_the_permanent_write() {
-        let mut a = new_replica(0);
-        let mut b = new_replica(1);
-        let first = write_edit(&mut a, set_field_edit(0, 1), 1000);
-        let _ = b.merge(first, false, time_at_ms(1000));
+        let (mut a, mut b) = synced_pair();
         let other = write_edit(&mut b, set_field_edit(0, 5), 2000);
         write_edit(&mut a, trial_edit(2, 61_000), 3000);
         let _ = a.merge(other, false, time_at_ms(3000));
@@ -260,10 +245,7 @@ mod tests {
 
     #[test]
     fn expired_trial_does_not_resurrect_a_removed_document() {
-        let mut a = new_replica(0);
-        let mut b = new_replica(1);
-        let first = write_edit(&mut a, set_field_edit(0, 1), 1000);
-        let _ = b.merge(first, false, time_at_ms(1000));
+        let (mut a, mut b) = synced_pair();
         let removal = write_edit(&mut b, Edit { remove: true, ..Edit::default() }, 2000);
         write_edit(&mut a, trial_edit(2, 61_000), 3000);
         let _ = a.merge(removal, false, time_at_ms(3000));
@@ -294,10 +276,7 @@ mod tests {
     /// attribute the value to that node.
     #[test]
     fn restored_value_is_attributed_to_its_original_writer() {
-        let mut good = new_replica(0);
-        let mut bad = new_replica(1);
-        let first = write_edit(&mut good, set_field_edit(0, 1), 1000);
-        let _ = bad.merge(first, false, time_at_ms(1000));
+        let (mut good, mut bad) = synced_pair();
         let malicious = write_edit(&mut bad, set_field_edit(0, 6), 2000);
         let _ = good.merge(malicious.clone(), false, time_at_ms(2000));
         write_edit(&mut good, trial_edit(7, 61_000), 3000);
@@ -311,10 +290,7 @@ mod tests {
     /// removal hides.
     #[test]
     fn removal_concurrent_with_expired_trial_is_kept() {
-        let mut a = new_replica(0);
-        let mut b = new_replica(1);
-        let first = write_edit(&mut a, set_field_edit(0, 1), 1000);
-        let _ = b.merge(first, false, time_at_ms(1000));
+        let (mut a, mut b) = synced_pair();
         let removal = write_edit(&mut b, Edit { remove: true, ..Edit::default() }, 2000);
         let gone =
             Edit { unset: [test_field(0)].into(), until_ms: Some(61_000), ..Edit::default() };

@@ -25,24 +25,24 @@ impl Replica {
     /// For a node that equivocated, superseded changes are included too, because its two changes
     /// with the same dot may supersede different values.
     pub fn bucket_fingerprints(&self, salt: u64) -> Vec<u64> {
-        let mut parts = vec![0_u64; DIFF_BUCKETS];
+        let mut buckets = vec![0_u64; DIFF_BUCKETS];
         for (path, document) in &self.documents {
-            let part = &mut parts[bucket_of(path)];
+            let bucket = &mut buckets[bucket_of(path)];
             for (change, is_in_effect) in document.history() {
                 if is_in_effect || self.equivocators.contains_key(&change.dot.writer.node) {
-                    *part = part.wrapping_add(change.salted_fingerprint(salt));
+                    *bucket = bucket.wrapping_add(change.salted_fingerprint(salt));
                 }
             }
         }
-        parts
+        buckets
     }
 
-    /// Returns the changes in the buckets that differ from the peer's fingerprints `theirs`.
+    /// Returns the changes in the buckets that differ from the peer's fingerprints `peer_buckets`.
     /// Includes only changes that the peer's vector `seen` covers and that are not fully
     /// superseded; [`delta`](Self::delta) provides the others.
     pub fn differing_changes(
         &self,
-        theirs: &[u64],
+        peer_buckets: &[u64],
         salt: u64,
         seen: &VersionVector,
     ) -> Vec<SignedChange> {
@@ -50,17 +50,17 @@ impl Replica {
             .bucket_fingerprints(salt)
             .iter()
             .enumerate()
-            .map(|(at, ours)| theirs.get(at) != Some(ours))
+            .map(|(index, ours)| peer_buckets.get(index) != Some(ours))
             .collect();
         let documents = self.documents.iter().filter(|(path, _)| differs[bucket_of(path)]);
         let stored = documents.flat_map(|(_, document)| document.history());
         let stored = stored.filter(|(_, is_in_effect)| *is_in_effect).map(|(change, _)| change);
         // If any bucket differs, also send all changes of nodes that equivocated. The peer's change
         // with the same dot can be in a different document, and so in a different bucket.
-        let twice = self.equivocators.keys().filter(|_| differs.contains(&true));
-        let twice = twice.flat_map(|node| self.signed_by(*node));
+        let of_equivocators = self.equivocators.keys().filter(|_| differs.contains(&true));
+        let of_equivocators = of_equivocators.flat_map(|node| self.signed_by(*node));
         let mut changes: Vec<SignedChange> = stored
-            .chain(twice)
+            .chain(of_equivocators)
             .filter(|change| !self.undurable.contains(&change.dot))
             .filter(|change| is_seen(seen, &self.watermark, &change.dot))
             .cloned()

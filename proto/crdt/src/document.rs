@@ -29,7 +29,7 @@ use super::change::{
 };
 use super::path::{Field, Path};
 use super::register::{ContextScope, LazyRegister, Register, RegisterKind, TrackedChange};
-use super::sizes::{Role, Sizes};
+use super::sizes::Sizes;
 use super::small_map::SmallMap;
 use super::vector::{Dot, Writer, hex_digest};
 
@@ -40,30 +40,17 @@ pub use undo::UndoPlan;
 /// context would be too large.
 const REMOVAL_FIELDS_MAX: usize = REFERENCES_MAX / 2;
 
-/// How writes to one field are merged.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum MergePolicy {
-    /// The later stamp wins. An earlier concurrent write remains as a conflict.
-    LastWriterWins,
-    /// Write-once: no change can overwrite or unset the field. Every change that sets it is kept,
-    /// and the earliest provides the value.
-    Terminal,
-}
-
 /// The write-once fields that end a membership, an invitation or any other system record.
 pub(super) const ENDING_FIELDS: [&str; 2] = ["removed", "revoked"];
 
 /// The write-once fields of a member record, in addition to [`ENDING_FIELDS`].
 const MEMBER_FIELDS: [&str; 4] = ["admitted", "again", QUOTED_FIELD, EQUIVOCATION_FIELD];
 
-/// Returns whether a field of this document is terminal (write-once).
+/// Returns whether a field of this document is *terminal* (write-once): no change can overwrite or
+/// unset it. Every change that sets it is kept, and the earliest provides the value.
 pub(super) fn is_terminal(path: &Path, field: &Field) -> bool {
     path.is_reserved() && ENDING_FIELDS.contains(&field.as_str())
         || path.is_member_record() && MEMBER_FIELDS.contains(&field.as_str())
-}
-
-fn merge_policy(path: &Path, field: &Field) -> MergePolicy {
-    if is_terminal(path, field) { MergePolicy::Terminal } else { MergePolicy::LastWriterWins }
 }
 
 /// One side of a conflict: a change and its value for the field.
@@ -90,20 +77,27 @@ pub struct Conflict {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Evictable {
     /// A fully superseded change.
-    Whole(Stamp, Dot),
+    Whole(Stamp),
     /// The superseded values of a partly superseded change.
-    Part(Stamp, Dot),
+    Part(Stamp),
 }
 
 impl Evictable {
     fn from_tracked_change(tracked: &TrackedChange) -> Option<Self> {
         let stamp = tracked.change.stamp();
-        let dot = tracked.change.dot;
-        match tracked.storage_role() {
-            Role::History => Some(Self::Whole(stamp, dot)),
-            _ => tracked.can_be_abridged().then_some(Self::Part(stamp, dot)),
+        if tracked.is_superseded() {
+            return Some(Self::Whole(stamp));
         }
+        tracked.can_be_abridged().then_some(Self::Part(stamp))
     }
+}
+
+/// What merging one change did to a document.
+pub(super) struct MergeEffects {
+    /// The changes that have become fully or partly evictable.
+    pub(super) evictable: Vec<Evictable>,
+    /// Whether the set of removals changed, which can affect every field.
+    removals_changed: bool,
 }
 
 /// The merged state of all changes to one path.
@@ -143,85 +137,92 @@ impl Document {
     /// Merges a new change. Returns the changes that have become fully or partly evictable,
     /// including the new one if it arrives already superseded.
     ///
-    /// `known` returns the sequence number up to which all of a writer's changes have arrived.
+    /// `seen_seq` returns the sequence number up to which all of a writer's changes have arrived.
     pub(super) fn merge(
         &mut self,
         change: SignedChange,
         seen_seq: &dyn Fn(&Writer) -> u64,
     ) -> Vec<Evictable> {
-        let (evictable, is_removal) = self.merge_without_refresh(change.clone(), seen_seq);
-        if is_removal {
+        let effects = self.merge_without_refresh(change.clone(), seen_seq);
+        if effects.removals_changed {
             self.refresh_all_fields();
         } else {
             let fields = change.set.keys().chain(&change.unset).chain(change.based_on.keys());
-            let mut fields = Vec::from_iter(fields);
-            fields.sort_unstable();
-            fields.dedup();
-            fields.into_iter().for_each(|field| self.refresh_field(field));
+            for field in BTreeSet::from_iter(fields) {
+                self.refresh_field(field);
+            }
         }
-        evictable
+        effects.evictable
     }
 
-    /// Like [`merge`](Self::merge), for bulk loading: call [`refresh_all_fields`](Self::refresh_all_fields) after
-    /// the last change. Also returns whether the set of removals changed, which can affect every
-    /// field.
+    /// Like [`merge`](Self::merge), for bulk loading: call
+    /// [`refresh_all_fields`](Self::refresh_all_fields) after the last change.
     pub(super) fn merge_without_refresh(
         &mut self,
         change: SignedChange,
         seen_seq: &dyn Fn(&Writer) -> u64,
-    ) -> (Vec<Evictable>, bool) {
+    ) -> MergeEffects {
         let stamp = change.stamp();
         self.add_to_history(change.clone());
         self.has_unresolved |= change.references().any(|dot| seen_seq(&dot.writer) < dot.seq);
-        let mut touched = vec![stamp];
-        for field in change.set.keys().chain(&change.unset) {
-            if merge_policy(&change.path, field) == MergePolicy::Terminal {
-                self.merge_write_once_field(field, &change);
-            } else if self
-                .fields
-                .get_or_insert_default(field)
-                .insert_unless_superseded(&change, RegisterKind::Field(field))
-            {
-                self.mark_as_sibling(stamp, Some(field));
-            }
-        }
+        self.add_to_field_registers(&change);
+
+        // Supersede the writes that the change has seen.
+        let mut affected = vec![stamp];
         for (field, seen) in &change.based_on {
-            if merge_policy(&change.path, field) == MergePolicy::LastWriterWins {
-                let part = RegisterKind::Field(field);
-                let gone = self
-                    .fields
-                    .get_or_insert_default(field)
-                    .supersede_siblings(&change, seen, part, seen_seq);
-                self.unmark_siblings(gone, Some(field), &mut touched);
+            if !is_terminal(&change.path, field) {
+                let register = self.fields.get_or_insert_default(field);
+                let kind = RegisterKind::Field(field);
+                let superseded = register.supersede_siblings(&change, seen, kind, seen_seq);
+                self.unmark_siblings(superseded, Some(field), &mut affected);
             }
         }
+
+        // A removal joins both removal registers, and replaces earlier tombstones.
         if change.remove {
-            let held = [
-                self.removals.insert_unless_superseded(&change, RegisterKind::Removals),
-                self.tombstones.insert_unless_superseded(&change, RegisterKind::Tombstones),
-            ];
-            held.into_iter().filter(|held| *held).for_each(|_| self.mark_as_sibling(stamp, None));
-            let over = change.takes_over.as_ref().unwrap_or(&change.removals_seen);
-            let gone = self.tombstones.supersede_siblings(
-                &change,
-                over,
-                RegisterKind::Tombstones,
-                seen_seq,
-            );
-            self.unmark_siblings(gone, None, &mut touched);
-        }
-        let gone = match &change.removals_seen[..] {
-            [] => Vec::new(),
-            seen => {
-                self.removals.supersede_siblings(&change, seen, RegisterKind::Removals, seen_seq)
+            if self.removals.insert_unless_superseded(&change, RegisterKind::Removals) {
+                self.mark_as_sibling(stamp, None);
             }
-        };
-        let is_removal = change.remove || !gone.is_empty();
-        self.unmark_siblings(gone, None, &mut touched);
-        touched.sort_unstable();
-        touched.dedup();
-        let tracked = touched.iter().filter_map(|stamp| self.history.get(stamp));
-        (tracked.filter_map(Evictable::from_tracked_change).collect(), is_removal)
+            let kind = RegisterKind::Tombstones;
+            if self.tombstones.insert_unless_superseded(&change, kind) {
+                self.mark_as_sibling(stamp, None);
+            }
+            let seen = change.replaced_removals();
+            let superseded = self.tombstones.supersede_siblings(&change, seen, kind, seen_seq);
+            self.unmark_siblings(superseded, None, &mut affected);
+        }
+
+        // The removals that the change has seen no longer conflict with live fields.
+        let mut removals_changed = change.remove;
+        if !change.removals_seen.is_empty() {
+            let seen = &change.removals_seen;
+            let kind = RegisterKind::Removals;
+            let superseded = self.removals.supersede_siblings(&change, seen, kind, seen_seq);
+            removals_changed |= !superseded.is_empty();
+            self.unmark_siblings(superseded, None, &mut affected);
+        }
+
+        affected.sort_unstable();
+        affected.dedup();
+        let tracked = affected.iter().filter_map(|stamp| self.history.get(stamp));
+        let evictable = tracked.filter_map(Evictable::from_tracked_change).collect();
+        MergeEffects { evictable, removals_changed }
+    }
+
+    /// Makes `change` a sibling of each field that it writes, unless it is superseded there.
+    fn add_to_field_registers(&mut self, change: &SignedChange) {
+        for field in change.set.keys().chain(&change.unset) {
+            let is_added = if is_terminal(&change.path, field) {
+                change.set.contains_key(field)
+                    && self.fields.get_or_insert_default(field).insert_terminal(change)
+            } else {
+                let register = self.fields.get_or_insert_default(field);
+                register.insert_unless_superseded(change, RegisterKind::Field(field))
+            };
+            if is_added {
+                self.mark_as_sibling(change.stamp(), Some(field));
+            }
+        }
     }
 
     /// Returns whether a change references others that have not arrived.
@@ -236,7 +237,7 @@ impl Document {
             && registers.any(|register| register.has_unresolved_references_to(writer))
     }
 
-    /// Resolves the causal references that were waiting for missing changes. `known` returns the
+    /// Resolves the causal references that were waiting for missing changes. `seen_seq` returns the
     /// sequence number up to which all of a writer's changes have arrived.
     pub(super) fn resolve_references(&mut self, seen_seq: &dyn Fn(&Writer) -> u64) {
         if !mem::take(&mut self.has_unresolved) {
@@ -255,23 +256,22 @@ impl Document {
 
     /// Recomputes the cached state of all fields.
     pub(super) fn refresh_all_fields(&mut self) {
-        let fields: Vec<Field> = self.fields.keys().cloned().collect();
-        fields.iter().for_each(|field| self.refresh_field(field));
+        for field in Vec::from_iter(self.fields.keys().cloned()) {
+            self.refresh_field(&field);
+        }
     }
 
     /// Recomputes a field's cached size and conflict state.
     fn refresh_field(&mut self, field: &Field) {
-        let is_contested = self
-            .fields
-            .get(field)
-            .is_some_and(|register| self.field_conflict(field, register).is_some());
+        let Some(register) = self.fields.get(field) else { return };
+        let has_conflict = self.field_conflict(field, register).is_some();
         let bytes =
             self.value_and_change(field).map_or(0, |(value, _)| field_json_bytes(field, value));
         let Some(register) = self.fields.get_mut(field) else { return };
-        let before = mem::replace(&mut register.json_bytes, bytes);
-        self.live_fields = self.live_fields + u32::from(bytes > 0) - u32::from(before > 0);
-        self.live_json_bytes = self.live_json_bytes + bytes as usize - before as usize;
-        if is_contested {
+        let old_bytes = mem::replace(&mut register.json_bytes, bytes);
+        self.live_fields = self.live_fields + u32::from(bytes > 0) - u32::from(old_bytes > 0);
+        self.live_json_bytes = self.live_json_bytes + bytes as usize - old_bytes as usize;
+        if has_conflict {
             self.conflicted_fields.insert(field.clone(), ());
         } else {
             self.conflicted_fields.remove(field);
@@ -287,14 +287,6 @@ impl Document {
     fn field_has_seen(&self, field: &Field, change: &SignedChange) -> bool {
         let register = self.fields.get(field);
         register.is_some_and(|register| register.has_seen(change, RegisterKind::Field(field)))
-    }
-
-    fn merge_write_once_field(&mut self, field: &Field, change: &SignedChange) {
-        if change.set.contains_key(field)
-            && self.fields.get_or_insert_default(field).insert_terminal(change)
-        {
-            self.mark_as_sibling(change.stamp(), Some(field));
-        }
     }
 
     /// Adds a change to the history. It counts as superseded until a register accepts it as a
@@ -315,35 +307,31 @@ impl Document {
     }
 
     /// Records that these changes are no longer siblings of `field`, or of a removal register if
-    /// `field` is `None`.
+    /// `field` is `None`. Adds them to `affected`.
     fn unmark_siblings(
         &mut self,
         superseded: Vec<Stamp>,
         field: Option<&Field>,
-        touched: &mut Vec<Stamp>,
+        affected: &mut Vec<Stamp>,
     ) {
         for stamp in &superseded {
             self.update_history_entry(*stamp, |tracked| tracked.remove_register_ref(field));
         }
-        touched.extend(superseded);
+        affected.extend(superseded);
     }
 
     fn update_history_entry(&mut self, stamp: Stamp, update: impl FnOnce(&mut TrackedChange)) {
         let Some(tracked) = self.history.get_mut(&stamp) else { return };
-        let was_needed = tracked.storage_role() != Role::History;
+        let was_superseded = tracked.is_superseded();
         self.sizes -= tracked.sizes();
         update(tracked);
         self.sizes += tracked.sizes();
-        match (was_needed, tracked.storage_role() != Role::History) {
-            (false, true) => {
-                self.tag = self.tag.wrapping_add(tracked.change.fingerprint());
-                self.superseded.remove(&stamp);
-            }
-            (true, false) => {
-                self.tag = self.tag.wrapping_sub(tracked.change.fingerprint());
-                self.superseded.insert(stamp, ());
-            }
-            _ => {}
+        if was_superseded && !tracked.is_superseded() {
+            self.tag = self.tag.wrapping_add(tracked.change.fingerprint());
+            self.superseded.remove(&stamp);
+        } else if !was_superseded && tracked.is_superseded() {
+            self.tag = self.tag.wrapping_sub(tracked.change.fingerprint());
+            self.superseded.insert(stamp, ());
         }
     }
 
@@ -355,20 +343,21 @@ impl Document {
     /// Returns how many live bytes `change` would free, assuming that it supersedes all changes to
     /// the fields that it touches.
     pub(super) fn bytes_freed_by(&self, change: &Change) -> usize {
-        let also = change.unset.iter().filter(|field| !change.set.contains_key(*field));
-        let mut gone: BTreeMap<Stamp, Vec<&Field>> = BTreeMap::new();
-        for field in change.set.keys().chain(also) {
-            if merge_policy(&change.path, field) == MergePolicy::LastWriterWins
-                && let Some(register) = self.fields.get(field)
-            {
-                for sibling in register.siblings() {
-                    gone.entry(sibling.stamp()).or_default().push(field);
+        let only_unset = change.unset.iter().filter(|field| !change.set.contains_key(*field));
+        let mut overwritten: BTreeMap<Stamp, Vec<&Field>> = BTreeMap::new();
+        for field in change.set.keys().chain(only_unset) {
+            if !is_terminal(&change.path, field) {
+                for sibling in self.siblings(field.as_str()) {
+                    overwritten.entry(sibling.stamp()).or_default().push(field);
                 }
             }
         }
-        let gone =
-            gone.iter().filter_map(|(stamp, fields)| Some((self.history.get(stamp)?, fields)));
-        gone.map(|(tracked, fields)| tracked.bytes_freed_by_overwriting(fields)).sum()
+        overwritten
+            .iter()
+            .filter_map(|(stamp, fields)| {
+                Some(self.history.get(stamp)?.bytes_freed_by_overwriting(fields))
+            })
+            .sum()
     }
 
     /// Returns whether the causal context of `change` covers all current writes to the fields that
@@ -389,19 +378,18 @@ impl Document {
     /// or a removal conflicts with the live fields.
     pub(super) fn is_contested<'a>(&self, mut fields: impl Iterator<Item = &'a Field>) -> bool {
         (!self.removals.siblings().is_empty() && self.exists())
-            || fields.any(|f| self.fields.get(f).is_some_and(|r| r.siblings().len() > 1))
+            || fields.any(|field| self.siblings(field.as_str()).count() > 1)
     }
 
     /// Evicts a fully superseded change. Returns `false` if there is no such change.
     pub(super) fn evict_change(&mut self, stamp: Stamp, dot: Dot) -> bool {
         let Some(tracked) = self.history.get(&stamp) else { return false };
-        if tracked.change.dot != dot || tracked.storage_role() != Role::History {
+        if tracked.change.dot != dot || !tracked.is_superseded() {
             return false;
         }
-        if let Some(tracked) = self.history.remove(&stamp) {
-            self.sizes -= tracked.sizes();
-            self.superseded.remove(&stamp);
-        }
+        self.sizes -= tracked.sizes();
+        self.history.remove(&stamp);
+        self.superseded.remove(&stamp);
         true
     }
 
@@ -416,14 +404,13 @@ impl Document {
         if tracked.change.dot != dot || !tracked.can_be_abridged() {
             return None;
         }
-        let is_needed =
-            |field| self.fields.get(field).is_some_and(|register| register.has_sibling(&dot));
-        let idle = tracked.change.set.keys().filter(|field| !is_needed(*field)).cloned().collect();
-        let abridged = tracked.change.without_values(&idle);
+        let superseded = tracked.change.set.keys().filter(|field| !self.has_sibling(field, &dot));
+        let abridged = tracked.change.without_values(&superseded.cloned().collect());
         self.update_history_entry(stamp, |tracked| tracked.replace_with_abridged(abridged.clone()));
         for field in abridged.touched_fields() {
-            let register = self.fields.get_mut(field);
-            register.into_iter().for_each(|register| register.replace_with_abridged(&abridged));
+            if let Some(register) = self.fields.get_mut(field) {
+                register.replace_with_abridged(&abridged);
+            }
         }
         if abridged.remove {
             self.removals.replace_with_abridged(&abridged);
@@ -460,35 +447,41 @@ impl Document {
         register: &'a Register,
     ) -> Option<&'a SignedChange> {
         let first = register.siblings().first()?;
-        if merge_policy(&first.path, field) == MergePolicy::Terminal {
+        if is_terminal(&first.path, field) {
             return Some(first);
         }
-        let mut open =
-            register.siblings().iter().rev().filter(|change| self.hiding_removal(change).is_none());
-        let latest = open.next()?;
+        let mut visible = self.visible_siblings(register);
+        let latest = visible.next()?;
         if !self.is_expired_trial(latest) {
             return Some(latest);
         }
-        let unexpired = open.find(|change| !self.is_expired_trial(change));
-        unexpired.or(Some(latest).filter(|trial| self.has_seen_removals(trial)))
+        let unexpired = visible.find(|change| !self.is_expired_trial(change));
+        if unexpired.is_none() && self.has_seen_removals(latest) { Some(latest) } else { unexpired }
+    }
+
+    /// Returns the siblings that no removal hides, newest first.
+    fn visible_siblings<'a>(
+        &self,
+        register: &'a Register,
+    ) -> impl Iterator<Item = &'a SignedChange> + Clone {
+        register.siblings().iter().rev().filter(|change| self.hiding_removal(change).is_none())
     }
 
     /// Returns whether `change` has seen all removals. A removal that a trial had not seen takes
     /// effect when the trial expires.
     fn has_seen_removals(&self, change: &SignedChange) -> bool {
-        let mut tombstones = self.tombstones.siblings().iter();
-        tombstones.all(|tomb| change.removals_seen.iter().any(|seen| seen.covers(&tomb.dot)))
+        self.tombstones.siblings().iter().all(|removal| change.has_seen_removal(&removal.dot))
     }
 
     /// Returns the newest removal that hides `change`, meaning that the change did not see it and
     /// is not newer.
     fn hiding_removal(&self, change: &SignedChange) -> Option<&SignedChange> {
-        let tombs = self.tombstones.siblings().iter().rev();
-        let mut later = tombs.take_while(|tomb| tomb.stamp() >= change.stamp());
+        let newest_first = self.tombstones.siblings().iter().rev();
+        let mut later = newest_first.take_while(|removal| removal.stamp() >= change.stamp());
         let seen = &change.removals_seen;
-        later.find(|tomb| {
-            let found = seen.binary_search_by_key(&tomb.dot.writer, |seen| seen.writer);
-            !found.is_ok_and(|at| seen[at].covers(&tomb.dot))
+        later.find(|removal| {
+            let index = seen.binary_search_by_key(&removal.dot.writer, |dot| dot.writer);
+            !index.is_ok_and(|index| seen[index].covers(&removal.dot))
         })
     }
 
@@ -498,14 +491,16 @@ impl Document {
         self.fields.get(field).map(Register::siblings).into_iter().flatten()
     }
 
+    fn has_sibling(&self, field: &Field, dot: &Dot) -> bool {
+        self.fields.get(field).is_some_and(|register| register.has_sibling(dot))
+    }
+
     /// Returns the changes that set the write-once `field` and that exist only as copies embedded
     /// in equivocation evidence.
     pub fn quoted_changes<'d>(&'d self, field: &'d str) -> impl Iterator<Item = &'d SignedChange> {
         self.siblings(QUOTED_FIELD).filter_map(SignedChange::quoted_change).filter(move |change| {
-            change
-                .set
-                .get_key_value(field)
-                .is_some_and(|(field, _)| is_terminal(&change.path, field))
+            let written = change.set.get_key_value(field);
+            written.is_some_and(|(field, _)| is_terminal(&change.path, field))
         })
     }
 
@@ -516,23 +511,25 @@ impl Document {
 
     /// Returns whether merging `change`, which is not stored here, would affect any field.
     pub(super) fn would_be_affected_by(&self, change: &SignedChange) -> bool {
-        let affects_field =
-            change.touched_fields().any(|field| match merge_policy(&change.path, field) {
-                MergePolicy::Terminal => change.set.contains_key(field),
-                MergePolicy::LastWriterWins => !self.field_has_seen(field, change),
-            });
-        affects_field
-            || change.remove
-                && !(self.removals.has_seen(change, RegisterKind::Removals)
-                    && self.tombstones.has_seen(change, RegisterKind::Tombstones))
+        let affects_field = change.touched_fields().any(|field| {
+            if is_terminal(&change.path, field) {
+                change.set.contains_key(field)
+            } else {
+                !self.field_has_seen(field, change)
+            }
+        });
+        let is_new_removal = change.remove
+            && (!self.removals.has_seen(change, RegisterKind::Removals)
+                || !self.tombstones.has_seen(change, RegisterKind::Tombstones));
+        affects_field || is_new_removal
     }
 
-    /// Rebuilds the document without the change `dot`. `known` returns the sequence number up to
+    /// Rebuilds the document without the change `dot`. `seen_seq` returns the sequence number up to
     /// which all of a writer's changes have arrived.
     pub(super) fn without_change(&self, dot: &Dot, seen_seq: &dyn Fn(&Writer) -> u64) -> Self {
         let mut document = Self::default();
-        for tracked in self.history.values().filter(|tracked| tracked.change.dot != *dot) {
-            document.merge_without_refresh(tracked.change.clone(), &|_| 0);
+        for change in self.changes().filter(|change| change.dot != *dot) {
+            document.merge_without_refresh(change.clone(), &|_| 0);
         }
         document.resolve_references(seen_seq);
         document.refresh_all_fields();
@@ -554,8 +551,8 @@ impl Document {
     /// conflicting ones. A client sends the tag that it read, so that its write is rejected if the
     /// document has changed since.
     pub fn tag(&self) -> String {
-        let ended = if self.has_trials { self.expired_trials_fingerprint() } else { 0 };
-        hex_digest(&self.tag.wrapping_add(ended))
+        let expired = if self.has_trials { self.expired_trials_fingerprint() } else { 0 };
+        hex_digest(&self.tag.wrapping_add(expired))
     }
 
     /// Returns the stamp of the [`latest`](Self::latest) change.
@@ -567,8 +564,8 @@ impl Document {
     /// none.
     pub fn latest(&self) -> Option<&SignedChange> {
         let mut newest_first = self.history.values().rev();
-        let held = newest_first.find(|tracked| tracked.storage_role() != Role::History);
-        held.or_else(|| self.history.values().next_back()).map(|tracked| &tracked.change)
+        let in_effect = newest_first.find(|tracked| !tracked.is_superseded());
+        in_effect.or_else(|| self.history.values().next_back()).map(|tracked| &tracked.change)
     }
 
     /// Returns the newest stamp of all stored changes.
@@ -576,12 +573,15 @@ impl Document {
         self.history.keys().next_back().copied()
     }
 
+    /// Returns the stored changes, oldest first.
+    fn changes(&self) -> impl DoubleEndedIterator<Item = &SignedChange> {
+        self.history.values().map(|tracked| &tracked.change)
+    }
+
     /// Returns the stored changes, oldest first, each with `false` if it is fully superseded and
     /// `true` otherwise.
     pub fn history(&self) -> impl Iterator<Item = (&SignedChange, bool)> {
-        self.history
-            .values()
-            .map(|tracked| (&tracked.change, tracked.storage_role() != Role::History))
+        self.history.values().map(|tracked| (&tracked.change, !tracked.is_superseded()))
     }
 
     /// Returns the causal context for a write to `fields`: for each field, the dots of the changes
@@ -592,11 +592,11 @@ impl Document {
         seen_seq: &dyn Fn(&Writer) -> u64,
         scope: ContextScope,
     ) -> SmallMap<Field, Box<[Dot]>> {
-        let held = fields.filter_map(|field| {
+        let contexts = fields.filter_map(|field| {
             let dots = self.fields.get(field)?.causal_context(seen_seq, scope);
             (!dots.is_empty()).then(|| (field.clone(), dots))
         });
-        held.collect()
+        contexts.collect()
     }
 
     /// Returns the fields that a removal of this document lists in its causal context: normally
@@ -606,11 +606,12 @@ impl Document {
     /// [`REMOVAL_FIELDS_MAX`]. The removal is newer and so hides the unlisted fields too, but is
     /// reported as conflicting with them.
     pub(super) fn touched_fields(&self, scope: ContextScope) -> impl Iterator<Item = &Field> {
-        let is_all = scope == ContextScope::All;
+        let is_full_scope = scope == ContextScope::All;
         let touched = self.fields.iter().filter(move |(field, register)| {
-            is_all || register.siblings().iter().any(|change| change.sets_or_restores(field))
+            is_full_scope || register.siblings().iter().any(|change| change.sets_or_restores(field))
         });
-        touched.map(|(field, _)| field).take(if is_all { usize::MAX } else { REMOVAL_FIELDS_MAX })
+        let limit = if is_full_scope { usize::MAX } else { REMOVAL_FIELDS_MAX };
+        touched.map(|(field, _)| field).take(limit)
     }
 
     /// Returns the removals that a write must reference as seen.
@@ -644,21 +645,21 @@ impl Document {
         if self.conflicted_fields.contains_key(field) {
             return false;
         }
-        let siblings = siblings.len();
         match value {
-            None => siblings == 0 || (siblings == 1 && self.is_unset(field)),
-            Some(_) => siblings == 1 && self.value_and_change(field).map(|(v, _)| v) == value,
+            None => {
+                siblings.is_empty() || (siblings.len() == 1 && self.unsets(&siblings[0], field))
+            }
+            Some(_) => siblings.len() == 1 && self.value(field.as_str()) == value,
         }
     }
 
-    fn is_unset(&self, field: &Field) -> bool {
-        let latest = self.fields.get(field).and_then(|register| register.siblings().last());
-        latest.is_some_and(|change| {
-            match change.trial.as_ref().filter(|_| self.is_expired_trial(change)) {
-                Some(trial) => !trial.before.contains_key(field),
-                None => change.unset.contains(field),
-            }
-        })
+    /// Returns whether `change` currently leaves `field` unset. An expired trial does if it has no
+    /// value to restore.
+    fn unsets(&self, change: &SignedChange, field: &Field) -> bool {
+        match &change.trial {
+            Some(trial) if self.is_expired_trial(change) => !trial.before.contains_key(field),
+            _ => change.unset.contains(field),
+        }
     }
 
     /// Returns the fields that have concurrent writes with different values.
@@ -677,26 +678,32 @@ impl Document {
         let siblings = register.siblings();
         let removals = self.removals.siblings();
         let latest = siblings.last()?;
-        if merge_policy(&latest.path, field) == MergePolicy::Terminal {
+        if is_terminal(&latest.path, field) {
             return None;
         }
-        let hidden = self.hiding_removal(latest);
-        if siblings.len() == 1 && hidden.is_none() && removals.is_empty() {
+        let hiding_removal = self.hiding_removal(latest);
+        if siblings.len() == 1 && hiding_removal.is_none() && removals.is_empty() {
             return None;
         }
 
         let winner = match self.winning_change(field, register) {
             Some(winning) => self.conflict_side(winning, field),
             // No write wins, because a concurrent removal of the document hides them all.
-            None => ConflictSide { value: None, change: hidden?.clone() },
+            None => ConflictSide { value: None, change: hiding_removal?.clone() },
         };
-        let others = siblings.iter().rev().filter(|change| !self.is_expired_trial(change));
-        let others = others.filter(|change| change.dot != winner.change.dot);
-        let others = others.map(|change| self.conflict_side(change, field));
-        let removals = removals.iter().rev().cloned();
-        let removals = removals.map(|change| ConflictSide { value: None, change });
-        let losers: Vec<ConflictSide> =
-            others.chain(removals).filter(|side| side.value != winner.value).collect();
+        let losing_writes = siblings
+            .iter()
+            .rev()
+            .filter(|change| !self.is_expired_trial(change) && change.dot != winner.change.dot)
+            .map(|change| self.conflict_side(change, field));
+        let losing_removals = removals
+            .iter()
+            .rev()
+            .map(|change| ConflictSide { value: None, change: change.clone() });
+        let losers: Vec<ConflictSide> = losing_writes
+            .chain(losing_removals)
+            .filter(|side| side.value != winner.value)
+            .collect();
         (!losers.is_empty()).then(|| Conflict { field: field.clone(), winner, losers })
     }
 
@@ -722,19 +729,13 @@ impl Document {
         now_ms: u64,
         trials: TrialMode,
     ) -> (BTreeMap<Field, Value>, BTreeSet<&Field>) {
-        let changes = self.history.values().map(|tracked| &tracked.change);
         let (past, later): (Vec<_>, Vec<_>) =
-            changes.clone().partition(|change| change.at.wall_ms() <= at_ms);
-        let mut past_state = Self::default();
-        for change in &past {
-            past_state.merge((*change).clone(), &|_| u64::MAX);
-        }
-        past_state.end_trials(trials.expiry_cutoff_ms(at_ms));
-        let fields = past_state.fields().map(|(field, value, _)| (field.clone(), value.clone()));
+            self.changes().partition(|change| change.at.wall_ms() <= at_ms);
+        let values = replay(&past, trials.expiry_cutoff_ms(at_ms));
         let mut unknown = self.unknown_fields(&past, &later);
-        let ahead = changes.filter(|change| change.at.wall_ms() > now_ms);
-        unknown.extend(ahead.flat_map(|change| change.touched_fields()));
-        (fields.collect(), unknown)
+        let future_dated = self.changes().filter(|change| change.at.wall_ms() > now_ms);
+        unknown.extend(future_dated.flat_map(|change| change.touched_fields()));
+        (values, unknown)
     }
 
     /// Returns the fields whose value after the `past` changes cannot be determined.
@@ -743,8 +744,7 @@ impl Document {
         past: &[&'d SignedChange],
         later: &[&'d SignedChange],
     ) -> BTreeSet<&'d Field> {
-        let stored_dots: BTreeSet<Dot> =
-            self.history.values().map(|tracked| tracked.change.dot).collect();
+        let stored_dots: BTreeSet<Dot> = self.changes().map(|change| change.dot).collect();
         let mut unknown = BTreeSet::new();
         for change in past {
             if change.remove {
@@ -772,39 +772,31 @@ impl Document {
     pub fn as_of(&self, stamp_text: &str, trials: TrialMode) -> Option<BTreeMap<Field, Value>> {
         let until = self.find_by_stamp(stamp_text)?;
         let (past, _) = self.split_history_at(until);
-        let mut past_state = Self::default();
-        for change in past {
-            past_state.merge(change.clone(), &|_| u64::MAX);
-        }
-        past_state.end_trials(trials.expiry_cutoff_ms(until.at.wall_ms()));
-        Some(past_state.fields().map(|(field, value, _)| (field.clone(), value.clone())).collect())
+        Some(replay(&past, trials.expiry_cutoff_ms(until.at.wall_ms())))
     }
 
     /// Returns the change whose stamp is displayed as `stamp_text`.
     fn find_by_stamp(&self, stamp_text: &str) -> Option<&SignedChange> {
-        let tracked = self.history.iter().find(|(stamp, _)| stamp.to_string() == stamp_text);
-        tracked.map(|(_, tracked)| &tracked.change)
+        self.changes().find(|change| change.stamp().to_string() == stamp_text)
     }
 
     /// Splits the history into the changes up to and including `until`, and those after it. Causal
     /// order comes first, and concurrent changes are ordered by stamp.
     fn split_history_at(&self, until: &SignedChange) -> (Vec<&SignedChange>, Vec<&SignedChange>) {
-        let changes = self.history.values().map(|tracked| &tracked.change);
-        changes.partition(|change| {
-            let is_it = change.dot == until.dot;
-            let in_time = change.stamp() <= until.stamp() && !has_seen(change, &until.dot);
-            is_it || has_seen(until, &change.dot) || in_time
+        self.changes().partition(|change| {
+            let is_earlier = change.stamp() <= until.stamp() && !change.has_seen(&until.dot);
+            change.dot == until.dot || until.has_seen(&change.dot) || is_earlier
         })
     }
 
     /// Evicts superseded changes, oldest first, always keeping the newest `keep`. A change is
-    /// evicted if `forgettable` allows it, and it is older than `before_ms` or the document's
-    /// changes exceed `bytes`. Returns the evicted changes.
+    /// evicted if `can_evict` allows it, and it is older than `before_ms` or the document's
+    /// changes exceed `bytes_max`. Returns the evicted changes.
     pub(super) fn prune_history(
         &mut self,
         keep: usize,
         before_ms: u64,
-        bytes: usize,
+        bytes_max: usize,
         can_evict: impl Fn(&Dot) -> bool,
     ) -> Vec<SignedChange> {
         let mut excess = self.superseded.len().saturating_sub(keep);
@@ -812,7 +804,7 @@ impl Document {
         let mut evicted = Vec::new();
         for stamp in self.superseded.keys() {
             let Some(tracked) = self.history.get(stamp) else { continue };
-            if excess == 0 || (stamp.at.wall_ms() >= before_ms && size <= bytes) {
+            if excess == 0 || (stamp.at.wall_ms() >= before_ms && size <= bytes_max) {
                 break;
             }
             if can_evict(&tracked.change.dot) {
@@ -835,16 +827,16 @@ impl Document {
         self.live_fields as usize
     }
 
-    /// Like [`count`](Self::count), as if an edit were applied.
+    /// Like [`live_field_count`](Self::live_field_count), as if an edit were applied.
     pub(super) fn field_count_after_edit(
         &self,
         set: &BTreeMap<Field, Value>,
         unset: &BTreeSet<Field>,
     ) -> usize {
-        let new = set.keys().filter(|field| self.live_field_bytes(field) == 0).count();
+        let added = set.keys().filter(|field| self.live_field_bytes(field) == 0).count();
         let live = unset.iter().filter(|field| self.live_field_bytes(field) > 0);
-        let gone = live.filter(|field| !set.contains_key(*field)).count();
-        self.live_field_count() + new - gone
+        let removed = live.filter(|field| !set.contains_key(*field)).count();
+        self.live_field_count() + added - removed
     }
 
     /// Returns the JSON size of the live fields, including their names.
@@ -858,10 +850,10 @@ impl Document {
         set: impl Iterator<Item = (&'a Field, &'a Value)> + Clone,
         unset: impl Iterator<Item = &'a Field>,
     ) -> usize {
-        let gone: BTreeSet<&Field> = set.clone().map(|(field, _)| field).chain(unset).collect();
-        let gone: usize = gone.into_iter().map(|field| self.live_field_bytes(field)).sum();
-        let new: usize = set.map(|(field, value)| field_json_bytes(field, value) as usize).sum();
-        self.live_json_size() - gone + new
+        let touched: BTreeSet<&Field> = set.clone().map(|(field, _)| field).chain(unset).collect();
+        let removed: usize = touched.into_iter().map(|field| self.live_field_bytes(field)).sum();
+        let added: usize = set.map(|(field, value)| field_json_bytes(field, value) as usize).sum();
+        self.live_json_size() - removed + added
     }
 
     /// Returns whether the cached counters match a full recomputation.
@@ -895,12 +887,26 @@ impl Change {
     fn is_based_on(&self, field: &Field, dot: &Dot) -> bool {
         self.based_on.get(field).into_iter().flatten().any(|seen| seen.covers(dot))
     }
+
+    /// Returns whether this change's causal context covers the removal `dot`.
+    fn has_seen_removal(&self, dot: &Dot) -> bool {
+        self.removals_seen.iter().any(|seen| seen.covers(dot))
+    }
+
+    /// Returns whether any part of this change's causal context covers `dot`.
+    fn has_seen(&self, dot: &Dot) -> bool {
+        self.based_on.values().flatten().any(|seen| seen.covers(dot)) || self.has_seen_removal(dot)
+    }
 }
 
-/// Returns whether the causal context of `change` covers `other`.
-fn has_seen(change: &Change, other: &Dot) -> bool {
-    let of_fields = change.based_on.values().flatten();
-    of_fields.chain(&change.removals_seen).any(|seen| seen.covers(other))
+/// Returns the field values that `changes` alone produce, once the trials due at `cutoff_ms` expire.
+fn replay(changes: &[&SignedChange], cutoff_ms: u64) -> BTreeMap<Field, Value> {
+    let mut document = Document::default();
+    for &change in changes {
+        document.merge(change.clone(), &|_| u64::MAX);
+    }
+    document.end_trials(cutoff_ms);
+    document.fields().map(|(field, value, _)| (field.clone(), value.clone())).collect()
 }
 
 /// Returns the JSON size of a field including its name. Documents are far smaller than 4 GB.

@@ -11,7 +11,7 @@ use peerage_types::time::Now;
 use super::change::{Change, SignedChange, sign_all};
 use super::small_map::SmallMap;
 use super::vector::{Dot, Writer};
-use super::{Document, Outputs, Replica, WriteError};
+use super::{Document, Notify, Outputs, Replica, WriteError};
 
 /// The copies of one writer's changes, oldest first, each with its original sequence number.
 type Copies = Vec<(u64, SignedChange)>;
@@ -32,8 +32,9 @@ impl Replica {
         let mut clock = self.clock.clone();
         let mut changes = Vec::new();
         for (original, _) in document.history().filter(|(_, is_live)| *is_live) {
+            // Continue the hash chain of the writer that stands in for the original one.
             let (last, before) =
-                match by_writer.get(&original.dot.writer).and_then(|changes| changes.last()) {
+                match by_writer.get(&original.dot.writer).and_then(|copies| copies.last()) {
                     Some((_, previous)) => (previous.dot, Some(previous.hash())),
                     None => {
                         // The offset leaves the version tag in the low bits intact.
@@ -54,7 +55,7 @@ impl Replica {
                 at: clock.tick(now),
                 path: original.path.clone(),
                 set: original.set.clone(),
-                apart: SmallMap::default(),
+                detached: SmallMap::default(),
                 unset: original.unset.clone(),
                 remove: original.remove,
                 based_on: based_on.filter(|(_, dots)| !dots.is_empty()).collect(),
@@ -75,12 +76,13 @@ impl Replica {
                 .push((original.dot.seq, copy.clone()));
             changes.push(copy);
         }
+
         self.check_quota(changes.iter())?;
         self.clock = clock;
         let mut outputs = Outputs::default();
         for change in changes {
             sign_all(std::slice::from_ref(&change), &self.key);
-            outputs.extend(self.apply_new_change(change.clone(), false, now));
+            outputs.extend(self.apply_new_change(change.clone(), Notify::WithCommit, now));
             outputs.send.push(change);
         }
         Ok(outputs)

@@ -39,7 +39,7 @@ pub fn key_field(node: &NodeId) -> Field {
 /// count as well, because a member may have overwritten it with one that does not decrypt.
 pub fn epoch_key(replica: &Replica, id: &EpochId, epoch: &Document) -> Option<EpochKey> {
     let me = replica.node_id();
-    let field = key_field(&replica.node_id());
+    let field = key_field(&me);
     let ring = replica.keyring();
     ring.key(id, || {
         let changes: Vec<_> = epoch.history().map(|(change, _)| change).collect();

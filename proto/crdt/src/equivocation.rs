@@ -13,17 +13,16 @@ use serde_json::Value;
 
 use super::change::{ChangeHash, EQUIVOCATION_FIELD, QUOTED_FIELD};
 use super::document::is_terminal;
-use super::{Dot, Edit, Outputs, Path, Replica, SignedChange, seen_up_to};
+use super::{Dot, Edit, Notify, Outputs, Path, Replica, SignedChange, seen_up_to};
 
 impl Replica {
     /// Returns the hash of a change, from the stored change or from its signed head.
     pub(super) fn hash_of(&self, dot: &Dot) -> Option<ChangeHash> {
-        match self.change(dot) {
-            Some(change) => Some(change.hash()),
-            None => {
-                Some(self.signed_heads.get(&dot.writer).filter(|head| head.dot == *dot)?.hash())
-            }
+        if let Some(change) = self.change(dot) {
+            return Some(change.hash());
         }
+        let head = self.signed_heads.get(&dot.writer)?;
+        (head.dot == *dot).then(|| head.hash())
     }
 
     /// Marks the writer of `change` as an equivocator if the change does not fit the hash chain of
@@ -35,9 +34,9 @@ impl Replica {
             self.equivocators.entry(proof.dot.writer.node).or_insert(proof.dot.seq);
         }
         let Dot { writer, seq } = change.dot;
-        let before = self.hash_of(&Dot { writer, seq: seq.saturating_sub(1) });
+        let previous_hash = self.hash_of(&Dot { writer, seq: seq.saturating_sub(1) });
         let next = self.change(&Dot { writer, seq: seq + 1 });
-        if before.is_some_and(|before| change.before != Some(before)) {
+        if previous_hash.is_some_and(|hash| change.before != Some(hash)) {
             self.equivocators.entry(writer.node).or_insert(seq - 1);
         } else if next.is_some_and(|next| next.before != Some(change.hash())) {
             self.equivocators.entry(writer.node).or_insert(seq);
@@ -65,13 +64,15 @@ impl Replica {
             self.remove_from_log(&stored.dot);
             self.unmerge_change(&stored);
             self.update_indexes(&stored.path);
-            outputs = self.apply_new_change(change, false, now);
-            outputs.testimony.extend(
-                edit_preserving_terminal_fields(&stored).map(|edit| (stored.path.clone(), edit)),
-            );
+            outputs = self.apply_new_change(change, Notify::WithCommit, now);
+            if let Some(edit) = edit_preserving_terminal_fields(&stored) {
+                outputs.testimony.push((stored.path.clone(), edit));
+            }
             // Notify watchers about the dropped change's system record too, because derived views
             // are rebuilt only on notification.
-            outputs.notify.extend(Some(stored).filter(|stored| stored.path.is_reserved()));
+            if stored.path.is_reserved() {
+                outputs.notify.push(stored);
+            }
         }
         outputs.testimony.extend(proof);
         outputs.testimony.retain(|(path, edit)| self.lacks_evidence(path, edit));
@@ -127,9 +128,9 @@ fn edit_preserving_terminal_fields(dropped: &SignedChange) -> Option<Edit> {
     if dropped.is_equivocation_evidence() {
         return Some(Edit { set: dropped.set.clone().into_iter().collect(), ..Edit::default() });
     }
-    let lasts = dropped.path.is_member_record()
+    let sets_terminal_field = dropped.path.is_member_record()
         && dropped.set.keys().any(|field| is_terminal(&dropped.path, field));
-    lasts.then(|| single_field_edit(QUOTED_FIELD, dropped.to_quotation()))
+    sets_terminal_field.then(|| single_field_edit(QUOTED_FIELD, dropped.to_quotation()))
 }
 
 fn single_field_edit(field: &str, value: Value) -> Edit {

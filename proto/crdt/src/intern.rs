@@ -1,6 +1,8 @@
 //! A small interning cache, so that frequently repeated values such as field names are allocated
 //! once.
 
+use std::convert::Infallible;
+
 /// Number of cached values.
 const RECENT_MAX: usize = 32;
 
@@ -29,9 +31,16 @@ impl<T: Clone> InternCache<T> {
     }
 
     /// Returns the cached value that satisfies `matches`, or creates and caches one with `new`.
-    ///
-    /// # Errors
-    /// Any error from `new`.
+    pub(super) fn get_or_insert(
+        &mut self,
+        matches: impl Fn(&T) -> bool,
+        new: impl FnOnce() -> T,
+    ) -> T {
+        let Ok(value) = self.get_or_try_insert(matches, || Ok::<_, Infallible>(new()));
+        value
+    }
+
+    /// Like [`get_or_insert`](Self::get_or_insert), if `new` can fail. An error is not cached.
     pub(super) fn get_or_try_insert<E>(
         &mut self,
         matches: impl Fn(&T) -> bool,

@@ -10,6 +10,13 @@
 //! identifies a change. A writer is *closed* once the GC watermark covers all of its changes.
 //! Documents whose path starts with `@` are *system records*, such as members and invitations; the
 //! others are *settings*.
+//!
+//! | part | modules |
+//! | --- | --- |
+//! | data | [`change`] (one signed write), [`document`] (the merge rules), [`vector`], [`path`] |
+//! | a replica's inputs | `write` (local edits), `replica` (loading, remote changes, commits) |
+//! | bounded storage | [`quota`] (history eviction), [`gc`] (tombstones and old writers) |
+//! | replication | [`pipeline`] (group commit), [`sync`] (frames), [`sync_trigger`], `resync` |
 
 mod audit;
 pub mod change;
@@ -37,7 +44,9 @@ mod tests;
 pub mod vector;
 mod write;
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,8 +66,8 @@ use peerage_types::id::{DataCenterId, NodeId};
 use peerage_types::identity::Keypair;
 use peerage_types::sealing::Keyring;
 use peerage_types::time::{HybridClock, Now};
-use quota::Pool;
 pub use quota::{EVICTIONS_MAX, QuotaUsage, RESERVE_BYTES};
+use quota::{Pool, PoolKind};
 pub use quota_error::QuotaExceeded;
 pub use resync::{ReplicaSnapshot, Resync};
 pub use sizes::Sizes;
@@ -173,6 +182,11 @@ pub struct Outputs {
 }
 
 impl Outputs {
+    /// Returns the outputs for an incoming change that is rejected.
+    fn rejected() -> Self {
+        Self { untaken: true, ..Self::default() }
+    }
+
     /// Merges in `later`, the outputs of a subsequent call to the replica, so that the caller can
     /// commit and send both as one batch. The order within each list is preserved.
     pub fn extend(&mut self, later: Self) {
@@ -186,8 +200,14 @@ impl Outputs {
     }
 }
 
-/// Changes indexed by writer and sequence number.
-type Log = BTreeMap<Writer, BTreeMap<u64, SignedChange>>;
+/// When watchers are notified of a new change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Notify {
+    /// Once the rest of its commit has arrived.
+    WithCommit,
+    /// Even if its commit is incomplete.
+    Immediately,
+}
 
 /// One node's copy of the cluster's replicated documents.
 #[derive(Debug)]
@@ -202,14 +222,15 @@ pub struct Replica {
     writer: Option<Writer>,
     /// Local changes that are not signed yet.
     unsigned: Vec<SignedChange>,
-    /// Stored changes of writers that are not closed.
-    log: Log,
+    /// Stored changes of writers that are not closed, by writer and sequence number.
+    log: BTreeMap<Writer, BTreeMap<u64, SignedChange>>,
     /// Stored changes of closed writers. A writer is closed once the durable GC watermark shows
     /// that every member has all of its changes.
     stable: BTreeMap<Dot, SignedChange>,
     /// The documents by path. The values are boxed to save memory, because `BTreeMap` nodes are
     /// often only half full.
     documents: BTreeMap<Path, Box<Document>>,
+    /// Documents that have a conflict.
     conflicted: BTreeSet<Path>,
     /// Removed settings whose history is still stored.
     removed: BTreeSet<Path>,
@@ -251,7 +272,7 @@ pub struct Replica {
     undurable_records: BTreeSet<Dot>,
     /// Merged changes whose notification is held back until the rest of their commit arrives.
     holdback: HoldbackQueue,
-    /// The subset of `held` that belongs to system records.
+    /// The subset of `holdback` that belongs to system records.
     holdback_records: BTreeSet<Dot>,
     /// Deadlines of the pending trials (changes that revert unless confirmed).
     trials: TrialDeadlines,
@@ -309,21 +330,26 @@ impl Replica {
         let mut replica = Self::new(datacenter, key, limits);
         replica.watermark = Arc::new(watermark);
         replica.stored_watermark = replica.watermark.clone();
-        for change in changes.into_iter().filter(|c| c.datacenter == datacenter) {
+        for change in changes.into_iter().filter(|change| change.datacenter == datacenter) {
             replica.clock.observe(change.at, now);
             replica.trials.track(&change, now);
             // The changes can be loaded in any order, because each is checked against the causal
             // references of all the others.
             replica.insert_change(change, |document, change, _| {
-                document.merge_without_refresh(change, &|_| 0).0
+                document.merge_without_refresh(change, &|_| 0).evictable
             });
         }
-        let stored_entries = seen.iter().map(|(w, seq)| (*w, *seq)).collect::<Vec<_>>();
-        let logged = replica.log.keys().map(|writer| (*writer, 0)).collect::<Vec<_>>();
-        for (writer, seq) in stored_entries.into_iter().chain(logged) {
-            replica.advance_vector(writer, seq);
+
+        // Rebuild the version vector from its stored entries and from the log.
+        for (writer, seq) in seen.iter() {
+            replica.advance_vector(*writer, *seq);
+        }
+        for writer in Vec::from_iter(replica.log.keys().copied()) {
+            replica.advance_vector(writer, 0);
         }
         replica.retire_closed_writers();
+
+        // Derive the documents' state, which needs the complete vector.
         replica.resolve_references();
         for (path, document) in &mut replica.documents {
             document.refresh_all_fields();
@@ -334,6 +360,7 @@ impl Replica {
                 replica.removed.insert(path.clone());
             }
         }
+        // Trials whose deadline passed before the load expire without being reported.
         let _ = replica.end_trials(now);
         replica.trim_stable_state();
         replica.stored_seen = seen;
@@ -387,70 +414,69 @@ impl Replica {
     /// A change is rejected if it omits a value that nothing here has superseded.
     /// [`Outputs::untaken`] is then set, and the sender's version vector must not be absorbed.
     pub fn merge(&mut self, change: SignedChange, relay: bool, now: Now) -> Outputs {
-        self.merge_change(change, relay, false, now)
+        self.merge_change(change, relay, Notify::WithCommit, now)
     }
 
     /// Like [`merge`](Self::merge), for a change that serves as proof, such as a member's
     /// admission. It is notified immediately, because the rest of its commit may never arrive.
     pub fn merge_proof(&mut self, change: SignedChange, relay: bool, now: Now) -> Outputs {
-        self.merge_change(change, relay, true, now)
+        self.merge_change(change, relay, Notify::Immediately, now)
     }
 
     fn merge_change(
         &mut self,
         change: SignedChange,
         relay: bool,
-        notify_now: bool,
+        notify: Notify,
         now: Now,
     ) -> Outputs {
         if change.datacenter != self.datacenter {
             return Outputs::default();
         }
         match self.change(&change.dot).cloned() {
-            Some(existing) if existing.is_same_change(&change) => {
-                let released =
-                    (notify_now && self.holdback.release_change(&change.dot)).then_some(change.dot);
-                let notify =
-                    self.collect_released_changes(&released.into_iter().collect::<Vec<_>>());
-                return Outputs { notify, ..Outputs::default() };
+            Some(stored) if stored.is_same_change(&change) => {
+                let mut outputs = Outputs::default();
+                if notify == Notify::Immediately && self.holdback.release_change(&change.dot) {
+                    outputs.notify = self.collect_released_changes(&[change.dot]);
+                }
+                return outputs;
             }
-            Some(existing)
-                if existing.fingerprint() <= change.fingerprint()
-                    || !self.omits_live_values(&change) =>
-            {
-                if change.fingerprint() < existing.fingerprint()
-                    && self.is_flooded_by(&change.dot.writer.node)
+            // The writer signed two changes with this dot.
+            Some(stored) => {
+                let would_replace = change.fingerprint() < stored.fingerprint();
+                if would_replace
+                    && (self.omits_live_values(&change)
+                        || self.is_flooded_by(&change.dot.writer.node))
                 {
-                    return Outputs { untaken: true, ..Outputs::default() };
+                    return Outputs::rejected();
                 }
-                return self.resolve_equivocation(existing, change, now);
+                return self.resolve_equivocation(stored, change, now);
             }
-            None if self.knows(&change.dot) && !self.is_missing(&change) => {
-                return Outputs::default();
-            }
-            existing => {
-                let is_flood = existing.is_none() && self.rejects_as_flood(&change);
-                if is_flood || self.omits_live_values(&change) {
-                    return Outputs { untaken: true, ..Outputs::default() };
-                }
-            }
+            None => {}
         }
+        if self.knows(&change.dot) && !self.is_missing(&change) {
+            return Outputs::default();
+        }
+        if self.rejects_as_flood(&change) || self.omits_live_values(&change) {
+            return Outputs::rejected();
+        }
+
         self.retire_writer_on_rollback(&change);
         let forwarded = relay.then(|| change.clone());
-        let mut outputs = self.apply_new_change(change, notify_now, now);
+        let mut outputs = self.apply_new_change(change, notify, now);
         outputs.send.extend(forwarded);
         outputs
     }
 
     /// Returns whether a change omits values that no known change has superseded.
     fn omits_live_values(&self, change: &SignedChange) -> bool {
-        // Changes to system records serve as evidence, so they must always keep all of their
-        // values.
-        change.omitted_fields().next().is_some()
-            && (change.path.is_reserved()
-                || !self
-                    .document(&change.path)
-                    .is_some_and(|document| document.supersedes_omitted_values(change)))
+        if !change.is_abridged() {
+            return false;
+        }
+        // Changes to system records serve as evidence, so they must keep all of their values.
+        let document = self.document(&change.path);
+        change.path.is_reserved()
+            || document.is_none_or(|document| !document.supersedes_omitted_values(change))
     }
 
     /// Stops using the current writer ID if `change` carries that ID although this process does not
@@ -465,12 +491,12 @@ impl Replica {
     /// Returns whether the writer's own signatures prove that it has written up to `dot`.
     fn has_written(&self, dot: &Dot) -> bool {
         is_seen(&self.vector, &self.watermark, dot)
-            || self
-                .log
-                .get(&dot.writer)
-                .and_then(BTreeMap::last_key_value)
-                .is_some_and(|(last, _)| *last >= dot.seq)
+            || self.last_logged_seq(&dot.writer).is_some_and(|last| last >= dot.seq)
             || self.signed_heads.get(&dot.writer).is_some_and(|head| head.dot.seq >= dot.seq)
+    }
+
+    fn last_logged_seq(&self, writer: &Writer) -> Option<u64> {
+        self.log.get(writer)?.keys().next_back().copied()
     }
 
     /// Returns whether a change is still needed although the vector covers it. That happens if a
@@ -486,29 +512,17 @@ impl Replica {
     /// only if the writer's own signatures prove it.
     pub fn absorb(&mut self, seen: &ProvenVector) -> Outputs {
         let mut outputs = Outputs::default();
-        let unproven = seen.tallies.iter().filter(|head| self.needs_proof(&head.dot));
-        let news: Vec<&SignedHead> = unproven.take(SIGNED_HEADS_PER_SYNC).collect();
-        for head in news {
-            if !self.has_written(&head.dot) {
-                if !head.is_signed(self.datacenter) {
-                    break;
-                }
-                let head = Arc::new(head.clone());
-                outputs.commit.ops.push(StoreOp::Tally(head.clone()));
-                self.record_signed_head(head);
-            }
-        }
-        for (writer, seq) in seen.vector.iter() {
-            let is_new = *seq > self.vector.seen(writer) && !self.watermark.has_closed(writer);
-            if is_new
-                && !self.is_flooded_by(&writer.node)
-                && self.has_written(&Dot { writer: *writer, seq: *seq })
+        // The signed heads come first, because they prove the vector's entries.
+        self.absorb_signed_heads(&seen.tallies, &mut outputs.commit);
+        for (&writer, &seq) in seen.vector.iter() {
+            let is_new = seq > self.vector.seen(&writer) && !self.watermark.has_closed(&writer);
+            if is_new && !self.is_flooded_by(&writer.node) && self.has_written(&Dot { writer, seq })
             {
-                self.stored_seen.raise(*writer, *seq);
-                outputs.commit.ops.push(StoreOp::Seen(*writer, *seq));
-                self.advance_vector(*writer, *seq);
-                outputs.commit.advances.push((*writer, self.vector.seen(writer)));
-                outputs.notify.extend(self.release_completed_commits(*writer));
+                self.stored_seen.raise(writer, seq);
+                outputs.commit.ops.push(StoreOp::Seen(writer, seq));
+                self.advance_vector(writer, seq);
+                outputs.commit.advances.push((writer, self.vector.seen(&writer)));
+                outputs.notify.extend(self.release_completed_commits(writer));
             }
         }
         self.resolve_references();
@@ -516,6 +530,23 @@ impl Replica {
         // again.
         self.evict_over_quota(&mut outputs.commit);
         outputs
+    }
+
+    /// Stores the signed heads that prove something new. Stops at the first forged one.
+    fn absorb_signed_heads(&mut self, heads: &[SignedHead], commit: &mut Commit) {
+        let needed = heads.iter().filter(|head| self.needs_proof(&head.dot));
+        for head in Vec::from_iter(needed.take(SIGNED_HEADS_PER_SYNC)) {
+            // An earlier head of this list may have proved it.
+            if self.has_written(&head.dot) {
+                continue;
+            }
+            if !head.is_signed(self.datacenter) {
+                break;
+            }
+            let head = Arc::new(head.clone());
+            commit.ops.push(StoreOp::Tally(head.clone()));
+            self.record_signed_head(head);
+        }
     }
 
     /// Returns whether a peer claims to have seen changes that no signature proves. Call it after
@@ -565,7 +596,9 @@ impl Replica {
             match op {
                 StoreOp::Put(change) => {
                     self.undurable_records.remove(&change.dot);
-                    if !self.undurable.remove(&change.dot) {
+                    // Storing a change that is durable already replaces it with an abridged copy.
+                    let was_new = self.undurable.remove(&change.dot);
+                    if !was_new {
                         self.replace_with_abridged(change);
                     }
                 }
@@ -576,9 +609,10 @@ impl Replica {
         for (writer, seq) in &commit.advances {
             self.durable.raise(*writer, *seq);
         }
+        // GC rounds come last, so that no advance restores the entry of a writer that they close.
         for op in &commit.ops {
-            if let StoreOp::Cut(cut) = op {
-                self.stored_watermark = Arc::new(self.stored_watermark.with_round(cut));
+            if let StoreOp::Cut(round) = op {
+                self.stored_watermark = Arc::new(self.stored_watermark.with_round(round));
                 self.retire_closed_writers();
             }
         }
@@ -600,11 +634,8 @@ impl Replica {
         self.durable.retain(|writer, _| !watermark.has_closed(writer));
         self.vector.retain(|writer, _| !watermark.has_closed(writer));
         self.signed_heads.retain(|writer, _| !watermark.has_closed(writer));
-        let closed = self.log.keys().filter(|writer| watermark.has_closed(writer)).copied();
-        for writer in closed.collect::<Vec<_>>() {
-            let log = self.log.remove(&writer).unwrap_or_default();
-            let settled = log.into_iter().map(|(seq, change)| (Dot { writer, seq }, change));
-            self.stable.extend(settled);
+        for (writer, log) in self.log.extract_if(.., |writer, _| watermark.has_closed(writer)) {
+            self.stable.extend(log.into_iter().map(|(seq, change)| (Dot { writer, seq }, change)));
         }
     }
 
@@ -614,8 +645,8 @@ impl Replica {
     pub fn delta(&self, since: &VersionVector) -> (Vec<SignedChange>, ProvenVector) {
         let mut changes = Vec::new();
         for (writer, log) in &self.log {
-            let above = since.seen(writer).saturating_add(1)..;
-            changes.extend(log.range(above).map(|(_, change)| change.clone()));
+            let unseen_seqs = since.seen(writer).saturating_add(1)..;
+            changes.extend(log.range(unseen_seqs).map(|(_, change)| change.clone()));
         }
         if !self.undurable.is_empty() {
             changes.retain(|change| !self.undurable.contains(&change.dot));
@@ -623,10 +654,8 @@ impl Replica {
         // A peer accepts an abridged change (one stripped of overwritten values) only after the
         // newer changes that overwrote those values. So abridged changes are sent last, newest
         // first.
-        changes.sort_by_cached_key(|change| {
-            let is_abridged = change.omitted_fields().next().is_some();
-            is_abridged.then_some(std::cmp::Reverse(change.stamp()))
-        });
+        changes
+            .sort_by_cached_key(|change| change.is_abridged().then_some(Reverse(change.stamp())));
         let new_heads = self.signed_heads.values().filter(|head| !since.covers(&head.dot));
         let heads = new_heads.map(|head| SignedHead::clone(head)).collect();
         (changes, ProvenVector { vector: self.durable.clone(), tallies: heads })
@@ -638,9 +667,8 @@ impl Replica {
         stored.filter(|change| !self.undurable.contains(&change.dot))
     }
 
-    /// Applies a new change to the log and its document. If `notify_now` is set, the change is
-    /// notified even if its commit is incomplete.
-    fn apply_new_change(&mut self, change: SignedChange, notify_now: bool, now: Now) -> Outputs {
+    /// Applies a new change, local or remote, to the log and its document.
+    fn apply_new_change(&mut self, change: SignedChange, notify: Notify, now: Now) -> Outputs {
         self.clock.observe(change.at, now);
         let dot = change.dot;
         let path = change.path.clone();
@@ -651,23 +679,26 @@ impl Replica {
             self.undurable_records.insert(dot);
         }
 
-        match awaited_commit(&change).filter(|_| !notify_now) {
-            Some(commit) => {
+        match awaited_commit(&change) {
+            Some(commit) if notify == Notify::WithCommit => {
                 self.holdback.hold_change(dot, commit.last, now.mono);
                 if path.is_reserved() {
                     self.holdback_records.insert(dot);
                 }
             }
-            None => outputs.notify.push(change.clone()),
+            _ => outputs.notify.push(change.clone()),
         }
+
         self.trials.track(&change, now);
-        self.insert_change(change, |document, change, seen_seq| document.merge(change, seen_seq));
+        self.insert_change(change, Document::merge);
         if self.trials.is_due(now) {
             // A trial (a change that reverts unless confirmed) can arrive after its deadline, so
             // expire it now.
             let ended = self.end_trials(now).ended.into_iter();
             outputs.ended.extend(ended.filter(|change| change.dot != dot));
         }
+
+        // The change may close a gap in the vector, which resolves references and completes commits.
         if self.advance_vector(dot.writer, 0) {
             outputs.commit.advances.push((dot.writer, self.vector.seen(&dot.writer)));
         }
@@ -675,6 +706,7 @@ impl Replica {
             self.resolve_references_in(&path);
         }
         outputs.notify.extend(self.release_completed_commits(dot.writer));
+
         self.prune_history(&path, now, &mut outputs.commit);
         self.evict_over_quota(&mut outputs.commit);
         self.update_indexes(&path);
@@ -690,7 +722,7 @@ impl Replica {
         self.detect_equivocation(&change);
         let pool = if change.path.is_reserved() { &mut self.records } else { &mut self.settings };
         let document = self.documents.entry(change.path.clone()).or_default();
-        let before = document.sizes();
+        let old_sizes = document.sizes();
         let old_fingerprint = document.fingerprint();
         let evictable = merge(document, change.clone(), &|writer| {
             seen_up_to(&self.vector, &self.watermark, writer)
@@ -698,7 +730,7 @@ impl Replica {
         if document.has_unresolved_references() {
             self.unresolved.insert(change.path.clone());
         }
-        pool.update_sizes(before, document.sizes());
+        pool.update_sizes(old_sizes, document.sizes());
         self.fingerprint =
             self.fingerprint.wrapping_sub(old_fingerprint).wrapping_add(document.fingerprint());
         pool.add_evictable(evictable);
@@ -713,42 +745,38 @@ impl Replica {
     /// Resolves the causal references that were waiting for missing changes. A reference is
     /// resolved once all changes of its writer up to the referenced one have arrived.
     fn resolve_references(&mut self) {
-        let vector = &self.vector;
-        let watermark = &self.watermark;
-        let documents = &mut self.documents;
         self.unresolved.retain(|path| {
-            let document = documents.get_mut(path);
-            document.is_some_and(|document| {
-                document.resolve_references(&|writer| seen_up_to(vector, watermark, writer));
-                document.has_unresolved_references()
-            })
+            let Some(document) = self.documents.get_mut(path) else { return false };
+            document
+                .resolve_references(&|writer| seen_up_to(&self.vector, &self.watermark, writer));
+            document.has_unresolved_references()
         });
     }
 
     /// Like [`resolve_references`](Self::resolve_references), for one document.
     fn resolve_references_in(&mut self, path: &Path) {
-        let vector = &self.vector;
-        let watermark = &self.watermark;
-        let document = self.documents.get_mut(path);
-        let is_unresolved = document.is_some_and(|document| {
-            document.resolve_references(&|writer| seen_up_to(vector, watermark, writer));
-            document.has_unresolved_references()
-        });
-        if !is_unresolved {
-            self.unresolved.remove(path);
+        if let Some(document) = self.documents.get_mut(path) {
+            document
+                .resolve_references(&|writer| seen_up_to(&self.vector, &self.watermark, writer));
+            if document.has_unresolved_references() {
+                return;
+            }
         }
+        self.unresolved.remove(path);
     }
 
     /// Updates the sets of conflicted and removed documents for `path`.
     fn update_indexes(&mut self, path: &Path) {
         let document = self.documents.get(path);
-        let is_gone = !path.is_reserved() && document.is_some_and(|document| !document.exists());
+        let is_removed = !path.is_reserved() && document.is_some_and(|document| !document.exists());
         let has_conflicts = document.is_some_and(|document| document.has_conflicts());
-        for (noted, is) in [(&mut self.conflicted, has_conflicts), (&mut self.removed, is_gone)] {
-            if is {
-                noted.insert(path.clone());
+        for (index, belongs) in
+            [(&mut self.conflicted, has_conflicts), (&mut self.removed, is_removed)]
+        {
+            if belongs {
+                index.insert(path.clone());
             } else {
-                noted.remove(path);
+                index.remove(path);
             }
         }
     }
@@ -765,6 +793,7 @@ impl Replica {
         self.vector.raise(writer, seen)
     }
 
+    /// Evicts the history of one document that exceeds the retention limits.
     fn prune_history(&mut self, path: &Path, now: Now, commit: &mut Commit) {
         let Some(document) = self.documents.get_mut(path) else { return };
         let before_ms = now.wall_ms.saturating_sub(self.limits.history_age.as_millis() as u64);
@@ -777,11 +806,11 @@ impl Replica {
         let before = document.sizes();
         // A change that the version vector does not cover yet must not be evicted, or it would look
         // new if it arrived again.
-        let forgotten = document.prune_history(history_changes, before_ms, history_bytes, |dot| {
+        let evicted = document.prune_history(history_changes, before_ms, history_bytes, |dot| {
             is_seen(&self.vector, &self.watermark, dot)
         });
         let after = document.sizes();
-        self.record_evictions(path.is_reserved(), before, after, &forgotten, commit);
+        self.record_evictions(PoolKind::of(path), before, after, &evicted, commit);
     }
 
     /// Removes a change from the log. Called only once the deletion is durable: until then the
@@ -803,13 +832,12 @@ impl Replica {
     fn replace_with_abridged(&mut self, copy: &SignedChange) {
         let Dot { writer, seq } = &copy.dot;
         let logged = self.log.get_mut(writer).and_then(|log| log.get_mut(seq));
-        if let Some(change) = logged
-            .or_else(|| self.stable.get_mut(&copy.dot))
-            .filter(|held| held.is_same_change(copy))
+        if let Some(stored) = logged.or_else(|| self.stable.get_mut(&copy.dot))
+            && stored.is_same_change(copy)
         {
-            let before = change.size_bytes();
-            *change = copy.clone();
-            self.account_bytes(copy, copy.size_bytes(), before);
+            let old_size = stored.size_bytes();
+            *stored = copy.clone();
+            self.account_bytes(copy, copy.size_bytes(), old_size);
         }
     }
 
@@ -839,10 +867,9 @@ impl Replica {
     /// Returns whether the change with this unverified header is durably stored. Returns `false`
     /// for a different change with the same dot, which must be verified.
     pub fn has_stored(&self, header: &UnverifiedHeader) -> bool {
-        let dot = &header.dot;
-        let stored = self.change(dot).filter(|_| header.datacenter == self.datacenter);
-        stored.is_some_and(|stored| header.has_signature_of(stored))
-            && !self.undurable.contains(dot)
+        header.datacenter == self.datacenter
+            && self.change(&header.dot).is_some_and(|stored| header.has_signature_of(stored))
+            && !self.undurable.contains(&header.dot)
     }
 
     /// Returns whether the change with this dot is durably stored.
@@ -882,29 +909,29 @@ impl Replica {
     /// vector, and stays there if the missing change is lost with its writer. The vector also
     /// reveals neither withheld changes nor equivocation.
     pub fn digest(&self) -> String {
-        let mut above = Vec::new();
+        let mut after_gap = Vec::new();
         for (writer, log) in &self.log {
             let seen = self.durable.seen(writer);
             // Scan the log backwards: usually no change is newer than the vector entry, and the
             // scan stops immediately.
             let latest = log.keys().rev().take_while(|seq| **seq > seen);
             let dots = latest.map(|seq| Dot { writer: *writer, seq: *seq });
-            above.extend(dots.filter(|dot| !self.undurable.contains(dot)));
+            after_gap.extend(dots.filter(|dot| !self.undurable.contains(dot)));
         }
-        above.sort_unstable();
-        hex_digest(&(self.stored_watermark.version(), &self.durable, above, self.fingerprint))
+        after_gap.sort_unstable();
+        hex_digest(&(self.stored_watermark.version(), &self.durable, after_gap, self.fingerprint))
     }
 
     /// Returns the system records with a merged change that is not notified yet, because the change
     /// is not durable or its commit is incomplete.
     pub fn unnotified_records(&self) -> impl Iterator<Item = &Path> + Clone {
-        let paths = self.undurable_records.iter().chain(&self.holdback_records);
-        paths.filter_map(|dot| Some(&self.change(dot)?.path))
+        let dots = self.undurable_records.iter().chain(&self.holdback_records);
+        dots.filter_map(|dot| Some(&self.change(dot)?.path))
     }
 
-    /// Copies the notification state from `before`, the replica instance that this one replaces
+    /// Copies the notification state from `previous`, the replica instance that this one replaces
     /// after a failed commit, so that watchers see no change twice. `unnotified` lists the changes
-    /// that `before` queued for watchers but that were never delivered. Returns the changes to
+    /// that `previous` queued for watchers but that were never delivered. Returns the changes to
     /// notify now.
     fn resume_from(&mut self, previous: &Self, unnotified: &BTreeSet<Dot>) -> Vec<SignedChange> {
         self.gc_rounds = previous.gc_rounds + 1;
@@ -954,17 +981,13 @@ impl Replica {
     /// Like [`documents`](Self::documents), but includes removed documents whose history is still
     /// stored.
     pub fn stored_documents(&self, prefix: &str) -> impl Iterator<Item = (&Path, &Document)> {
-        let reserved = prefix.starts_with('@');
-        let from = to_nfc(prefix).into_owned();
-        let beginning = self.documents.range::<str, _>((
-            std::ops::Bound::Included(from.as_str()),
-            std::ops::Bound::Unbounded,
-        ));
-        let stop = from.clone();
-        beginning
-            .take_while(move |(path, _)| path.as_str().starts_with(&stop))
+        let wants_records = prefix.starts_with('@');
+        let prefix = to_nfc(prefix).into_owned();
+        self.documents
+            .range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded))
+            .take_while(move |(path, _)| path.as_str().starts_with(&prefix))
             .map(|(path, document)| (path, document.as_ref()))
-            .filter(move |(path, _)| path.is_reserved() == reserved)
+            .filter(move |(path, _)| path.is_reserved() == wants_records)
     }
 
     /// Returns the settings that have conflicts, each with its conflicts.
@@ -999,7 +1022,7 @@ fn is_seen(vector: &VersionVector, watermark: &GcWatermark, dot: &Dot) -> bool {
 /// standalone change, and for one that terminates a record (such as a member's removal), which
 /// takes effect immediately.
 fn awaited_commit(change: &Change) -> Option<CommitRange> {
-    change.commit.filter(|_| !terminates_record(change))
+    if terminates_record(change) { None } else { change.commit }
 }
 
 /// Returns whether a change terminates a membership, an invitation or another system record.

@@ -17,10 +17,11 @@ use std::marker::PhantomData;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use characters::{is_invisible, is_mark};
+use characters::is_invisible;
 use peerage_types::id::NodeId;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use unicode_normalization::char::is_combining_mark;
 use unicode_normalization::{IsNormalized, UnicodeNormalization, is_nfc_quick};
 
 use super::intern::InternCache;
@@ -114,9 +115,6 @@ impl Path {
 
     /// Parses the path of a setting, which must not be reserved. The input is normalized to NFC
     /// before its length is checked.
-    ///
-    /// # Errors
-    /// [`NameError`], which says how to correct the path.
     pub fn setting(text: &str) -> Result<Self, NameError> {
         let path = to_nfc(text).parse::<Self>()?;
         if path.is_reserved() { Err(NameError::Reserved) } else { Ok(path) }
@@ -169,36 +167,6 @@ impl FromStr for Path {
     }
 }
 
-impl From<Path> for String {
-    fn from(path: Path) -> Self {
-        path.as_str().to_owned()
-    }
-}
-
-impl Serialize for Path {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&self.0)
-    }
-}
-
-impl<'de> Deserialize<'de> for Path {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(NameVisitor(PhantomData))
-    }
-}
-
-impl Borrow<str> for Path {
-    fn borrow(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Display for Path {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
 /// The name of a field in a document. Clones share the string.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Field(Arc<str>);
@@ -211,9 +179,6 @@ thread_local! {
 impl Field {
     /// Parses a field name from user input. The input is normalized to NFC before its length is
     /// checked.
-    ///
-    /// # Errors
-    /// [`NameError`], which says how to correct the name.
     pub fn named(text: &str) -> Result<Self, NameError> {
         to_nfc(text).parse()
     }
@@ -240,35 +205,43 @@ impl FromStr for Field {
     }
 }
 
-impl From<Field> for String {
-    fn from(field: Field) -> Self {
-        field.as_str().to_owned()
-    }
+/// Implements the traits that a path and a field name have as strings.
+macro_rules! impl_string_traits {
+    ($name:ty) => {
+        impl From<$name> for String {
+            fn from(name: $name) -> Self {
+                name.as_str().to_owned()
+            }
+        }
+
+        impl Serialize for $name {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.serialize_str(&self.0)
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                deserializer.deserialize_str(NameVisitor(PhantomData))
+            }
+        }
+
+        impl Borrow<str> for $name {
+            fn borrow(&self) -> &str {
+                &self.0
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str(&self.0)
+            }
+        }
+    };
 }
 
-impl Serialize for Field {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&self.0)
-    }
-}
-
-impl<'de> Deserialize<'de> for Field {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(NameVisitor(PhantomData))
-    }
-}
-
-impl Borrow<str> for Field {
-    fn borrow(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Display for Field {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
+impl_string_traits!(Path);
+impl_string_traits!(Field);
 
 /// A serde visitor that parses a path or field name without an intermediate copy.
 struct NameVisitor<T>(PhantomData<T>);
@@ -293,10 +266,7 @@ impl<T: FromStr<Err = NameError>> Visitor<'_> for NameVisitor<T> {
 
 /// Normalizes a string to NFC, the form of all paths and field names.
 pub fn to_nfc(text: &str) -> Cow<'_, str> {
-    match is_nfc(text) {
-        true => Cow::Borrowed(text),
-        false => Cow::Owned(text.nfc().collect()),
-    }
+    if is_nfc(text) { Cow::Borrowed(text) } else { Cow::Owned(text.nfc().collect()) }
 }
 
 fn is_nfc(text: &str) -> bool {
@@ -327,7 +297,7 @@ fn validate_name(
             return Err(NameError::Invisible { what: kind, text: text.to_owned(), found });
         }
         let is_letter = found.is_alphanumeric();
-        if !is_letter && is_mark(found) {
+        if !is_letter && is_combining_mark(found) {
             if !mark_allowed {
                 return Err(NameError::Mark { what: kind, text: text.to_owned(), found });
             }

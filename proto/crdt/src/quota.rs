@@ -26,14 +26,13 @@ use std::sync::Arc;
 
 use peerage_types::id::NodeId;
 use peerage_types::size::ByteSize;
-use peerage_types::time::Hlc;
 
 use super::document::{ENDING_FIELDS, Evictable};
 use super::path::Path;
 use super::quota_error::{PrefixUsage, QuotaExceeded};
 use super::sizes::Sizes;
 use super::vector::Dot;
-use super::{Commit, Outputs, Replica, SignedChange, StoreOp, WriteError, is_seen};
+use super::{Commit, Outputs, Replica, SignedChange, Stamp, StoreOp, WriteError, is_seen};
 
 /// Bytes reserved for system records (members, permissions, invitations). When the settings quota
 /// is exhausted, writes that repair a setting can also exceed it by this amount.
@@ -78,8 +77,8 @@ impl QuotaUsage {
     /// warning is already raised, in which case a lower threshold applies (hysteresis).
     pub fn nearly_full_warning(&self, is_active: bool) -> Option<String> {
         let percent = if is_active { CLEAR_PERCENT } else { WARN_PERCENT };
-        let short = self.settings.live >= self.limit / 100 * percent;
-        short.then(|| {
+        let is_nearly_full = self.settings.live >= self.limit / 100 * percent;
+        is_nearly_full.then(|| {
             format!(
                 "the settings are nearly full: more than {CLEAR_PERCENT} % of the {} quota is in \
                  use, and writes that exceed it will be refused",
@@ -89,15 +88,28 @@ impl QuotaUsage {
     }
 }
 
+/// The two kinds of documents, which have separate quotas.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PoolKind {
+    Settings,
+    Records,
+}
+
+impl PoolKind {
+    pub(super) fn of(path: &Path) -> Self {
+        if path.is_reserved() { Self::Records } else { Self::Settings }
+    }
+}
+
 /// Storage accounting for either the settings or the system records. Invariant: `sizes` is the sum
 /// over the pool's documents.
 #[derive(Debug, Default)]
 pub(super) struct Pool {
     pub(super) sizes: Sizes,
     /// Fully superseded changes, oldest first.
-    superseded: BTreeSet<(Hlc, Dot)>,
+    superseded: BTreeSet<Stamp>,
     /// Partly superseded changes with values that can be omitted, oldest first.
-    abridgeable: BTreeSet<(Hlc, Dot)>,
+    abridgeable: BTreeSet<Stamp>,
 }
 
 impl Pool {
@@ -109,23 +121,21 @@ impl Pool {
 
     /// Registers history that has become evictable.
     pub(super) fn add_evictable(&mut self, evictable: Vec<Evictable>) {
-        for one in evictable {
-            match one {
-                Evictable::Whole(stamp, dot) => {
-                    self.abridgeable.remove(&(stamp.at, dot));
-                    self.superseded.insert((stamp.at, dot));
+        for history in evictable {
+            match history {
+                Evictable::Whole(stamp) => {
+                    self.abridgeable.remove(&stamp);
+                    self.superseded.insert(stamp);
                 }
-                Evictable::Part(stamp, dot) => drop(self.abridgeable.insert((stamp.at, dot))),
+                Evictable::Part(stamp) => _ = self.abridgeable.insert(stamp),
             }
         }
     }
-}
 
-impl Pool {
     /// Unregisters a change that its document no longer contains.
     pub(super) fn remove_evictable(&mut self, change: &SignedChange) {
-        self.superseded.remove(&(change.at, change.dot));
-        self.abridgeable.remove(&(change.at, change.dot));
+        self.superseded.remove(&change.stamp());
+        self.abridgeable.remove(&change.stamp());
     }
 }
 
@@ -188,16 +198,11 @@ impl Replica {
         if self.bytes <= limit.saturating_mul(FLOOD_FACTOR) {
             return false;
         }
-        let bytes: usize = match self.has_member_record(node) {
-            true => self.by_node.get(node).copied().unwrap_or(0),
-            false => self
-                .by_node
-                .iter()
-                .filter(|(node, _)| !self.has_member_record(node))
-                .map(|(_, b)| b)
-                .sum(),
-        };
-        bytes > limit
+        if self.has_member_record(node) {
+            return self.by_node.get(node).is_some_and(|bytes| *bytes > limit);
+        }
+        let non_members = self.by_node.iter().filter(|(node, _)| !self.has_member_record(node));
+        non_members.map(|(_, bytes)| bytes).sum::<usize>() > limit
     }
 
     /// Returns the current usage and quotas.
@@ -229,68 +234,69 @@ impl Replica {
         &self,
         changes: impl Iterator<Item = &'c SignedChange> + Clone,
     ) -> Result<(), WriteError> {
-        let refused = changes.clone().find(|change| {
-            self.is_at_storage_ceiling()
-                && !change.set.is_empty()
-                && !change.is_equivocation_evidence()
-                && self.rejects_as_flood(change)
-        });
-        if let Some(change) = refused {
-            // Storage is at the hard ceiling, so every peer would reject this change. Reject it
-            // locally instead.
-            let of = change.path.to_string();
-            let bound = self.total_quota() * CEILING_FACTOR;
+        // At the hard ceiling every peer would reject such a change, so reject it locally instead.
+        if self.is_at_storage_ceiling()
+            && let Some(change) = changes.clone().find(|change| {
+                !change.set.is_empty()
+                    && !change.is_equivocation_evidence()
+                    && self.rejects_as_flood(change)
+            })
+        {
             return Err(WriteError::Bound {
-                of,
+                of: change.path.to_string(),
                 what: "the total size of all settings and records",
                 size: self.bytes,
-                bound,
+                bound: self.total_quota() * CEILING_FACTOR,
             });
         }
+        self.check_pool_quota(PoolKind::Settings, self.usage().limit, changes.clone())?;
+        self.check_pool_quota(PoolKind::Records, self.records_limit(), changes)
+    }
 
-        for is_system_record in [false, true] {
-            let (pool, limit) = match is_system_record {
-                true => (&self.records, self.records_limit()),
-                false => (&self.settings, self.usage().limit),
-            };
-            let mut of_kind =
-                changes.clone().filter(|change| change.path.is_reserved() == is_system_record);
-            let bytes: usize = of_kind.clone().map(|change| change.size_bytes()).sum();
-            let freed: usize = of_kind.clone().map(|change| self.bytes_freed_by(change)).sum();
-            let live = pool.sizes.live;
-            let after = (live + bytes).saturating_sub(freed);
-            // Only this node's own system records count here, so that it can still invite and admit
-            // members after other nodes have filled the quota.
-            if after <= limit.max(live)
-                || is_system_record && self.own_record_bytes() + bytes <= limit
-            {
-                continue;
-            }
-
-            let for_repairs = is_system_record || after <= limit + self.limits.reserve_bytes;
-            let growing = of_kind.find(|change| {
-                let takes_away = change.set.is_empty() && change.trial.is_none();
-                !(takes_away
-                    || change.is_equivocation_evidence()
-                    || for_repairs && self.is_repair(change))
-            });
-            if let Some(change) = growing {
-                return Err(WriteError::Full(Box::new(QuotaExceeded {
-                    path: change.path.clone(),
-                    more: after - live,
-                    live,
-                    limit,
-                    history: pool.sizes.history,
-                    largest: self.largest_prefixes(is_system_record),
-                })));
-            }
+    /// Checks those of `changes` that belong to one pool against its `limit`.
+    fn check_pool_quota<'c>(
+        &self,
+        kind: PoolKind,
+        limit: usize,
+        changes: impl Iterator<Item = &'c SignedChange> + Clone,
+    ) -> Result<(), WriteError> {
+        let mut changes = changes.filter(|change| PoolKind::of(&change.path) == kind);
+        let added: usize = changes.clone().map(SignedChange::size_bytes).sum();
+        let freed: usize = changes.clone().map(|change| self.bytes_freed_by(change)).sum();
+        let Sizes { live, history, .. } = self.pool(kind).sizes;
+        let live_after = (live + added).saturating_sub(freed);
+        if live_after <= limit.max(live) {
+            return Ok(());
         }
-        Ok(())
+        // Only this node's own system records count here, so that it can still invite and admit
+        // members after other nodes have filled the quota.
+        if kind == PoolKind::Records && self.own_record_bytes() + added <= limit {
+            return Ok(());
+        }
+
+        let allows_repairs =
+            kind == PoolKind::Records || live_after <= limit + self.limits.reserve_bytes;
+        let rejected = changes.find(|change| {
+            let only_deletes = change.set.is_empty() && change.trial.is_none();
+            let is_exempt = only_deletes
+                || change.is_equivocation_evidence()
+                || (allows_repairs && self.is_repair(change));
+            !is_exempt
+        });
+        let Some(change) = rejected else { return Ok(()) };
+        Err(WriteError::Full(Box::new(QuotaExceeded {
+            path: change.path.clone(),
+            more: live_after - live,
+            live,
+            limit,
+            history,
+            largest: self.largest_prefixes(kind),
+        })))
     }
 
     fn own_record_bytes(&self) -> usize {
-        let own = self.signed_by(self.node_id()).filter(|change| change.path.is_reserved());
-        own.map(SignedChange::size_bytes).sum()
+        let records = self.signed_by(self.node_id()).filter(|change| change.path.is_reserved());
+        records.map(SignedChange::size_bytes).sum()
     }
 
     fn bytes_freed_by(&self, change: &SignedChange) -> usize {
@@ -309,11 +315,11 @@ impl Replica {
     }
 
     /// Returns the path prefixes that use the most space. Computed only when a write is rejected.
-    fn largest_prefixes(&self, is_system_record: bool) -> Vec<PrefixUsage> {
+    fn largest_prefixes(&self, kind: PoolKind) -> Vec<PrefixUsage> {
         let mut usages: BTreeMap<&str, PrefixUsage> = BTreeMap::new();
         for (path, document) in &self.documents {
             let live = document.sizes().live;
-            if path.is_reserved() != is_system_record || live == 0 {
+            if PoolKind::of(path) != kind || live == 0 {
                 continue;
             }
             let prefix = path.as_str().split('/').next().unwrap_or_default();
@@ -339,70 +345,74 @@ impl Replica {
     /// Evicts the oldest history if total usage exceeds the quota.
     pub(super) fn evict_over_quota(&mut self, commit: &mut Commit) {
         let QuotaUsage { settings, records, limit, reserve } = self.usage();
-        self.evict_bytes(false, settings.total().saturating_sub(limit), commit);
-        let for_records = reserve.max(records.live);
-        self.evict_bytes(true, records.total().saturating_sub(for_records), commit);
+        self.evict_bytes(PoolKind::Settings, settings.total().saturating_sub(limit), commit);
+        let records_limit = reserve.max(records.live);
+        self.evict_bytes(PoolKind::Records, records.total().saturating_sub(records_limit), commit);
     }
 
     /// Evicts all history of the settings regardless of usage, for `peerage settings compact`. One
     /// call evicts at most [`EVICTIONS_MAX`] changes, so repeat it until nothing is evicted.
     pub fn compact(&mut self) -> Outputs {
         let mut outputs = Outputs::default();
-        self.evict_bytes(false, usize::MAX, &mut outputs.commit);
+        self.evict_bytes(PoolKind::Settings, usize::MAX, &mut outputs.commit);
         outputs
     }
 
     /// Evicts the oldest history until `bytes` are freed: first fully superseded changes, then the
     /// superseded values of other changes. Changes to system records never lose individual values,
     /// because they serve as evidence.
-    fn evict_bytes(&mut self, is_system_record: bool, bytes: usize, commit: &mut Commit) {
+    fn evict_bytes(&mut self, kind: PoolKind, bytes: usize, commit: &mut Commit) {
         if bytes == 0 {
             return;
         }
-        let target_bytes = self.pool_mut(is_system_record).sizes.total().saturating_sub(bytes);
+        let target_bytes = self.pool(kind).sizes.total().saturating_sub(bytes);
         for _ in 0..EVICTIONS_MAX {
-            let pool = if is_system_record { &self.records } else { &self.settings };
+            let pool = self.pool(kind);
             if let Some(oldest) = self.oldest_evictable(&pool.superseded) {
-                self.evict_change(is_system_record, oldest, commit);
-            } else if !is_system_record
+                self.evict_change(kind, oldest, commit);
+            } else if kind == PoolKind::Settings
                 && let Some(oldest) = self.oldest_evictable(&pool.abridgeable)
             {
                 self.drop_superseded_values(oldest, commit);
             } else {
                 return;
             }
-            if self.pool_mut(is_system_record).sizes.total() <= target_bytes {
+            if self.pool(kind).sizes.total() <= target_bytes {
                 return;
             }
         }
     }
 
-    fn oldest_evictable(&self, candidates: &BTreeSet<(Hlc, Dot)>) -> Option<(Hlc, Dot)> {
+    fn oldest_evictable(&self, candidates: &BTreeSet<Stamp>) -> Option<Stamp> {
         // A change that the version vector does not cover yet must not be evicted, or it would look
         // new if it arrived again.
-        candidates.iter().find(|(_, dot)| is_seen(&self.vector, &self.watermark, dot)).copied()
+        candidates.iter().find(|stamp| is_seen(&self.vector, &self.watermark, &stamp.dot)).copied()
     }
 
-    fn pool_mut(&mut self, is_system_record: bool) -> &mut Pool {
-        if is_system_record { &mut self.records } else { &mut self.settings }
+    fn pool(&self, kind: PoolKind) -> &Pool {
+        if kind == PoolKind::Records { &self.records } else { &self.settings }
     }
 
-    fn evict_change(&mut self, is_system_record: bool, oldest: (Hlc, Dot), commit: &mut Commit) {
-        self.pool_mut(is_system_record).superseded.remove(&oldest);
-        let Some(change) = self.change(&oldest.1).cloned() else { return };
+    fn pool_mut(&mut self, kind: PoolKind) -> &mut Pool {
+        if kind == PoolKind::Records { &mut self.records } else { &mut self.settings }
+    }
+
+    fn evict_change(&mut self, kind: PoolKind, oldest: Stamp, commit: &mut Commit) {
+        self.pool_mut(kind).superseded.remove(&oldest);
+        let Some(change) = self.change(&oldest.dot).cloned() else { return };
         let Some(document) = self.documents.get_mut(&change.path) else { return };
         let before = document.sizes();
         document.evict_change(change.stamp(), change.dot);
         let after = document.sizes();
-        self.record_evictions(is_system_record, before, after, &[change], commit);
+        self.record_evictions(kind, before, after, &[change], commit);
     }
 
     /// Drops the superseded values from a settings change, and stores the abridged copy in its
     /// place.
-    fn drop_superseded_values(&mut self, oldest: (Hlc, Dot), commit: &mut Commit) {
+    fn drop_superseded_values(&mut self, oldest: Stamp, commit: &mut Commit) {
         self.settings.abridgeable.remove(&oldest);
         self.sign_pending_changes();
-        let Some(change) = self.change(&oldest.1).cloned() else { return };
+        let Some(change) = self.change(&oldest.dot).cloned() else { return };
         let Some(document) = self.documents.get_mut(&change.path) else { return };
         let before = document.sizes();
         let abridged = document.drop_superseded_values(change.stamp(), change.dot);
@@ -415,22 +425,22 @@ impl Replica {
     /// document's sizes.
     pub(super) fn record_evictions(
         &mut self,
-        is_system_record: bool,
+        kind: PoolKind,
         before: Sizes,
         after: Sizes,
         evicted: &[SignedChange],
         commit: &mut Commit,
     ) {
-        let pool = self.pool_mut(is_system_record);
+        let pool = self.pool_mut(kind);
         pool.update_sizes(before, after);
         for change in evicted {
-            pool.superseded.remove(&(change.at, change.dot));
+            pool.superseded.remove(&change.stamp());
         }
+        // Keep the signed head of a writer's latest change, as proof of its vector entry.
         for change in evicted {
             let Dot { writer, seq } = change.dot;
-            let logged = self.log.get(&writer).and_then(|log| log.last_key_value());
             let head_seq = self.signed_heads.get(&writer).map_or(0, |head| head.dot.seq);
-            let is_latest = head_seq < seq && logged.is_some_and(|(last, _)| *last == seq);
+            let is_latest = head_seq < seq && self.last_logged_seq(&writer) == Some(seq);
             if is_latest && !self.watermark.has_closed(&writer) {
                 self.sign_pending_changes();
                 let head = Arc::new(change.signed_head());

@@ -53,16 +53,14 @@ impl fmt::Display for QuotaExceeded {
             f.write_str(if index == 0 { ". Most space is taken by: " } else { "; " })?;
             write!(f, "{usage}")?;
         }
-        match history {
-            0 => Ok(()),
-            history => {
-                write!(
-                    f,
-                    ". History takes {}, and is evicted automatically",
-                    ByteSize::from(*history)
-                )
-            }
+        if *history > 0 {
+            write!(
+                f,
+                ". History takes {}, and is evicted automatically",
+                ByteSize::from(*history)
+            )?;
         }
+        Ok(())
     }
 }
 

@@ -34,9 +34,13 @@ pub(super) enum ContextScope {
     Siblings(usize),
 }
 
-/// References to changes that have not arrived, as `(referencing change, referenced change)`.
-/// Almost always empty.
-type UnresolvedRefs = Option<Box<Vec<(Dot, Dot)>>>;
+/// A reference to a change that has not arrived.
+#[derive(Debug, Clone, Copy)]
+struct UnresolvedRef {
+    /// The change whose causal context holds the reference.
+    referrer: Dot,
+    target: Dot,
+}
 
 /// The part of a document that a register represents.
 #[derive(Debug, Clone, Copy)]
@@ -51,12 +55,16 @@ pub(super) enum RegisterKind<'f> {
 impl RegisterKind<'_> {
     /// Returns the dots that `change` references for this register.
     fn references_of<'c>(&self, change: &'c Change) -> &'c [Dot] {
-        let referenced = match self {
-            Self::Field(field) => change.based_on.get(*field),
-            Self::Removals => Some(&change.removals_seen),
-            Self::Tombstones => Some(change.takes_over.as_ref().unwrap_or(&change.removals_seen)),
-        };
-        referenced.map_or(&[], |referenced| referenced)
+        match self {
+            Self::Field(field) => change.based_on.get(*field).map_or(&[], |dots| dots),
+            Self::Removals => &change.removals_seen,
+            Self::Tombstones => change.replaced_removals(),
+        }
+    }
+
+    /// Returns whether `change` has seen `dot` in this register.
+    fn is_seen_by(&self, change: &Change, dot: &Dot) -> bool {
+        self.references_of(change).iter().any(|seen| seen.covers(dot))
     }
 }
 
@@ -68,8 +76,12 @@ pub(super) struct Register {
     /// The causal context: for each writer, the sequence number up to which its writes to this
     /// register are superseded. Invariant: it covers no change in `siblings`.
     seen: VersionVector,
-    /// References to changes that have not arrived yet.
-    unresolved: UnresolvedRefs,
+    /// References to changes that have not arrived yet. `None` instead of empty.
+    #[expect(
+        clippy::box_collection,
+        reason = "it is rarely set, and boxing keeps a register small"
+    )]
+    unresolved: Option<Box<Vec<UnresolvedRef>>>,
     /// JSON size of the field including its name; 0 if it is not live.
     pub(super) json_bytes: u32,
 }
@@ -116,8 +128,9 @@ impl Register {
 
     /// Replaces the stored copy of a change with `change`, a copy that omits superseded values.
     pub(super) fn replace_with_abridged(&mut self, change: &SignedChange) {
-        let whole = self.siblings.iter_mut().filter(|sibling| sibling.dot == change.dot);
-        whole.for_each(|whole| *whole = change.clone());
+        for sibling in self.siblings.iter_mut().filter(|sibling| sibling.dot == change.dot) {
+            *sibling = change.clone();
+        }
     }
 
     /// Returns the siblings in stamp order.
@@ -132,19 +145,21 @@ impl Register {
 
     /// Returns whether a merged change supersedes `change` in this register.
     pub(super) fn has_seen(&self, change: &Change, kind: RegisterKind) -> bool {
-        let mut pending = self.unresolved.iter().flat_map(|pending| pending.iter());
         self.seen.covers(&change.dot)
-            || pending.any(|(by, referenced)| {
-                referenced.covers(&change.dot)
-                    && !kind.references_of(change).iter().any(|dot| dot.covers(by))
+            || self.unresolved().iter().any(|UnresolvedRef { referrer, target }| {
+                target.covers(&change.dot) && !kind.is_seen_by(change, referrer)
             })
     }
 
-    /// Records that the change `by` supersedes the dots `seen`. Removes the superseded siblings and
-    /// returns their stamps.
+    fn unresolved(&self) -> &[UnresolvedRef] {
+        self.unresolved.as_deref().map_or(&[], Vec::as_slice)
+    }
+
+    /// Records that `change` supersedes the dots `seen`. Removes the superseded siblings and returns
+    /// their stamps.
     ///
-    /// A sibling that itself references `by` is never superseded, whatever `by` claims. This stops
-    /// a node from superseding the future writes of others.
+    /// A sibling that itself references `change` is never superseded, whatever `change` claims. This
+    /// stops a node from superseding the future writes of others.
     pub(super) fn supersede_siblings(
         &mut self,
         change: &Change,
@@ -155,21 +170,21 @@ impl Register {
         for dot in seen {
             let received = seen_seq(&dot.writer).min(dot.seq);
             self.seen.raise(dot.writer, received);
-            let pending = self.unresolved.as_ref().map_or(0, |pending| pending.len());
-            if received < dot.seq && pending < UNRESOLVED_MAX {
-                self.unresolved.get_or_insert_default().push((change.dot, *dot));
+            if received < dot.seq && self.unresolved().len() < UNRESOLVED_MAX {
+                let reference = UnresolvedRef { referrer: change.dot, target: *dot };
+                self.unresolved.get_or_insert_default().push(reference);
             }
         }
-        let superseded = |sibling: &&SignedChange| {
+
+        let (superseded, remaining): (Vec<_>, Vec<_>) = self.siblings.iter().partition(|sibling| {
             seen.iter().any(|dot| dot.covers(&sibling.dot))
-                && !kind.references_of(sibling).iter().any(|dot| dot.covers(&change.dot))
-        };
-        let gone: Vec<_> = self.siblings.iter().filter(superseded).map(|s| s.stamp()).collect();
-        if !gone.is_empty() {
-            let stay = self.siblings.iter().filter(|sibling| !superseded(sibling));
-            self.siblings = stay.cloned().collect();
+                && !kind.is_seen_by(sibling, &change.dot)
+        });
+        let stamps: Vec<Stamp> = superseded.iter().map(|sibling| sibling.stamp()).collect();
+        if !stamps.is_empty() {
+            self.siblings = remaining.into_iter().cloned().collect();
         }
-        gone
+        stamps
     }
 
     /// Returns whether a change references others that have not arrived.
@@ -179,20 +194,17 @@ impl Register {
 
     /// Returns whether a change references changes of `writer` that have not arrived.
     pub(super) fn has_unresolved_references_to(&self, writer: &Writer) -> bool {
-        self.unresolved
-            .iter()
-            .flat_map(|pending| pending.iter())
-            .any(|(_, dot)| dot.writer == *writer)
+        self.unresolved().iter().any(|reference| reference.target.writer == *writer)
     }
 
-    /// Resolves the references that were waiting for missing changes. `known` returns the sequence
+    /// Resolves the references that were waiting for missing changes. `seen_seq` returns the sequence
     /// number up to which all of a writer's changes have arrived.
     pub(super) fn resolve_references(&mut self, seen_seq: &dyn Fn(&Writer) -> u64) {
         let Some(pending) = &mut self.unresolved else { return };
-        pending.retain(|(_, referenced)| {
-            let received = seen_seq(&referenced.writer).min(referenced.seq);
-            self.seen.raise(referenced.writer, received);
-            received < referenced.seq
+        pending.retain(|UnresolvedRef { target, .. }| {
+            let received = seen_seq(&target.writer).min(target.seq);
+            self.seen.raise(target.writer, received);
+            received < target.seq
         });
         if pending.is_empty() {
             self.unresolved = None;
@@ -208,7 +220,7 @@ impl Register {
     pub(super) fn trim_context(&mut self, is_stable: impl Fn(&Dot) -> bool) {
         self.seen.retain(|writer, seq| !is_stable(&Dot { writer: *writer, seq }));
         self.unresolved.take_if(|pending| {
-            pending.retain(|(_, referenced)| !is_stable(referenced));
+            pending.retain(|reference| !is_stable(&reference.target));
             pending.is_empty()
         });
     }
@@ -222,12 +234,12 @@ impl Register {
 
     /// Removes a sibling without superseding it. Returns whether it was present.
     pub(super) fn remove_sibling(&mut self, dot: &Dot) -> bool {
-        let held = self.has_sibling(dot);
-        if held {
-            let stay = self.siblings.iter().filter(|sibling| sibling.dot != *dot);
-            self.siblings = stay.cloned().collect();
+        let is_present = self.has_sibling(dot);
+        if is_present {
+            let remaining = self.siblings.iter().filter(|sibling| sibling.dot != *dot);
+            self.siblings = remaining.cloned().collect();
         }
-        held
+        is_present
     }
 
     /// Returns whether the register has neither siblings nor a causal context.
@@ -242,21 +254,19 @@ impl Register {
         seen_seq: &dyn Fn(&Writer) -> u64,
         scope: ContextScope,
     ) -> Box<[Dot]> {
-        let (mut seen, most) = match scope {
-            ContextScope::All => (self.seen.clone(), usize::MAX),
-            ContextScope::Siblings(most) => (VersionVector::default(), most),
+        let (mut seen, unresolved, siblings_max) = match scope {
+            ContextScope::All => (self.seen.clone(), self.unresolved(), usize::MAX),
+            ContextScope::Siblings(count) => (VersionVector::default(), &[][..], count),
         };
         // Also reference changes that are still in transit, unless their sequence number is
         // implausibly far ahead.
-        let pending = self.unresolved.iter().flat_map(|pending| pending.iter());
-        let pending = pending.filter(|_| scope == ContextScope::All);
-        let plausible = pending.filter(|(_, referenced)| {
-            referenced.seq <= seen_seq(&referenced.writer).saturating_add(AHEAD_MAX)
-        });
-        for (_, Dot { writer, seq }) in plausible.take(UNRESOLVED_PER_WRITE_MAX) {
-            seen.raise(*writer, *seq);
+        let targets = unresolved.iter().map(|reference| reference.target);
+        let plausible =
+            targets.filter(|dot| dot.seq <= seen_seq(&dot.writer).saturating_add(AHEAD_MAX));
+        for dot in plausible.take(UNRESOLVED_PER_WRITE_MAX) {
+            seen.raise(dot.writer, dot.seq);
         }
-        for sibling in self.siblings().iter().rev().take(most) {
+        for sibling in self.siblings().iter().rev().take(siblings_max) {
             seen.raise(sibling.dot.writer, sibling.dot.seq);
         }
         seen.iter().map(|(writer, seq)| Dot { writer: *writer, seq: *seq }).collect()
@@ -328,7 +338,7 @@ impl DerefMut for LazyRegister {
     }
 }
 
-/// A stored change with its reference counts. Invariant: `values` plus `marks` is the number of
+/// A stored change with its reference counts. Invariant: `value_refs` plus `tombstone_refs` is the number of
 /// registers in which the change is a sibling.
 #[derive(Debug, Clone)]
 pub(super) struct TrackedChange {
@@ -361,22 +371,27 @@ impl TrackedChange {
         }
     }
 
+    /// Returns whether the change is fully superseded, so that it is only history.
+    pub(super) fn is_superseded(&self) -> bool {
+        self.storage_role() == Role::History
+    }
+
     /// Returns the storage used by the change. Its superseded values that could be dropped always
     /// count as history, even if the rest of the change is live.
     pub(super) fn sizes(&self) -> Sizes {
         let size = self.change.size_bytes();
         // Cap the droppable bytes at the change's size, because a malicious writer could inflate
         // the counter with two changes that have the same stamp.
-        let idle = size.min(self.omittable_bytes as usize);
-        let mut sizes = Sizes { history: idle, ..Sizes::default() };
-        *sizes.category_mut(self.storage_role()) += size - idle;
+        let omittable = size.min(self.omittable_bytes as usize);
+        let mut sizes = Sizes { history: omittable, ..Sizes::default() };
+        *sizes.category_mut(self.storage_role()) += size - omittable;
         sizes
     }
 
     /// Returns whether the change is still partly in effect, but has superseded values that can be
     /// dropped.
     pub(super) fn can_be_abridged(&self) -> bool {
-        self.storage_role() != Role::History && self.omittable_bytes > 0
+        !self.is_superseded() && self.omittable_bytes > 0
     }
 
     /// Replaces the change with a copy that omits its superseded values.
@@ -397,8 +412,8 @@ impl TrackedChange {
     pub(super) fn remove_register_ref(&mut self, field: Option<&Field>) {
         let count = self.ref_count_mut(field);
         *count = count.saturating_sub(1);
-        let idle = field.map_or(0, |field| omittable_bytes_u32(&self.change, field));
-        self.omittable_bytes = self.omittable_bytes.saturating_add(idle);
+        let omittable = field.map_or(0, |field| omittable_bytes_u32(&self.change, field));
+        self.omittable_bytes = self.omittable_bytes.saturating_add(omittable);
     }
 
     /// Returns how many live bytes would be freed by overwriting `fields`, in which the change is a

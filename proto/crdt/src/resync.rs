@@ -14,7 +14,7 @@ use peerage_types::time::Now;
 use super::change::{SignedChange, SignedHead};
 use super::document::Document;
 use super::path::Path;
-use super::vector::{Dot, VersionVector};
+use super::vector::VersionVector;
 use super::{Commit, Replica, StoreOp};
 use crate::gc::watermark::GcWatermark;
 
@@ -36,8 +36,7 @@ impl ReplicaSnapshot {
     /// Returns whether every omitted value is superseded by another change in the snapshot.
     /// Adopting an incomplete snapshot would lose live values.
     pub fn is_complete(&self) -> bool {
-        let abridged: Vec<&SignedChange> =
-            self.changes.iter().filter(|change| change.omitted_fields().next().is_some()).collect();
+        let abridged = Vec::from_iter(self.changes.iter().filter(|change| change.is_abridged()));
         let mut documents: BTreeMap<&Path, Document> =
             abridged.iter().map(|change| (&change.path, Document::default())).collect();
         for change in &self.changes {
@@ -84,24 +83,27 @@ impl Replica {
             snapshot;
         heads.retain(|head| head.is_signed(self.datacenter));
         heads.extend(self.signed_heads.values().map(|head| SignedHead::clone(head)));
+
+        // Add the local changes that the member has never seen.
         let changes = changes.into_iter().filter(|change| change.datacenter == self.datacenter);
-        let mut all: BTreeMap<Dot, SignedChange> = changes.map(|c| (c.dot, c)).collect();
+        let mut merged = BTreeMap::from_iter(changes.map(|change| (change.dot, change)));
         for change in self.changes() {
-            let is_known = all.contains_key(&change.dot) || vector.covers(&change.dot);
+            let is_known = merged.contains_key(&change.dot) || vector.covers(&change.dot);
             if !is_known && !watermark.has_closed(&change.dot.writer) {
-                all.insert(change.dot, change.clone());
+                merged.insert(change.dot, change.clone());
             }
         }
-        for (writer, seq) in self.durable.iter().filter(|(writer, _)| !watermark.has_closed(writer))
-        {
-            vector.raise(*writer, *seq);
+        for (writer, seq) in self.durable.iter() {
+            if !watermark.has_closed(writer) {
+                vector.raise(*writer, *seq);
+            }
         }
 
-        let datacenter = self.datacenter;
+        // Load the result as if from disk, and carry over the clock and the writer.
         let key = self.key.clone();
         let limits = self.limits.clone();
-        let all = all.into_values();
-        let mut replica = Self::load(datacenter, key, limits, all, vector, watermark, now);
+        let changes = merged.into_values();
+        let mut replica = Self::load(self.datacenter, key, limits, changes, vector, watermark, now);
         replica = replica.with_signed_heads(heads);
         let mut clock = self.clock.clone();
         for change in replica.changes() {
@@ -109,9 +111,9 @@ impl Replica {
         }
         replica.clock = clock;
         replica.writer = self.writer.filter(|writer| !replica.watermark.has_closed(writer));
-        let mut forgotten = Commit::default();
-        replica.evict_over_quota(&mut forgotten);
-        replica.committed(&forgotten);
+        let mut evictions = Commit::default();
+        replica.evict_over_quota(&mut evictions);
+        replica.committed(&evictions);
 
         let commit = Commit { ops: self.store_ops_to_reach(&replica), advances: Vec::new() };
         let unseen = replica.changes().filter(|change| self.change(&change.dot).is_none());
@@ -123,15 +125,15 @@ impl Replica {
 
     /// Returns the storage operations that turn this replica's disk into that of `next`.
     fn store_ops_to_reach(&self, next: &Self) -> Vec<StoreOp> {
-        let gone = self.changes().filter(|change| next.change(&change.dot).is_none());
-        let gone = gone.map(|change| StoreOp::Forget(change.dot));
-        let new = next.changes().filter(|change| {
-            self.change(&change.dot).is_none_or(|own| own.bytes() != change.bytes())
+        let deletions = self.changes().filter(|change| next.change(&change.dot).is_none());
+        let deletions = deletions.map(|change| StoreOp::Forget(change.dot));
+        let writes = next.changes().filter(|change| {
+            self.change(&change.dot).is_none_or(|stored| stored.bytes() != change.bytes())
         });
-        let new = new.cloned().map(StoreOp::Put);
+        let writes = writes.cloned().map(StoreOp::Put);
         let seen = next.vector.iter().map(|(writer, seq)| StoreOp::Seen(*writer, *seq));
         let heads = next.signed_heads.values().map(|head| StoreOp::Tally(head.clone()));
         let watermark = StoreOp::Floor(Arc::clone(&next.watermark));
-        gone.chain(new).chain(seen).chain(heads).chain([watermark]).collect()
+        deletions.chain(writes).chain(seen).chain(heads).chain([watermark]).collect()
     }
 }

@@ -39,7 +39,7 @@ impl<K: Ord, V> SmallMap<K, V> {
     /// Returns the number of entries.
     pub fn len(&self) -> usize {
         match &self.0 {
-            Entries::Slice(slice_entries) => slice_entries.len(),
+            Entries::Slice(sorted) => sorted.len(),
             Entries::Tree(tree) => tree.len(),
         }
     }
@@ -63,8 +63,8 @@ impl<K: Ord, V> SmallMap<K, V> {
         K: Borrow<Q>,
     {
         match &self.0 {
-            Entries::Slice(slice_entries) => {
-                let (key, value) = &slice_entries[binary_search_key(slice_entries, key).ok()?];
+            Entries::Slice(sorted) => {
+                let (key, value) = &sorted[binary_search_key(sorted, key).ok()?];
                 Some((key, value))
             }
             Entries::Tree(tree) => tree.get_key_value(key),
@@ -84,8 +84,8 @@ impl<K: Ord, V> SmallMap<K, V> {
         K: Borrow<Q>,
     {
         match &mut self.0 {
-            Entries::Slice(slice_entries) => {
-                binary_search_key(slice_entries, key).ok().map(|at| &mut slice_entries[at].1)
+            Entries::Slice(sorted) => {
+                binary_search_key(sorted, key).ok().map(|at| &mut sorted[at].1)
             }
             Entries::Tree(tree) => tree.get_mut(key),
         }
@@ -107,13 +107,13 @@ impl<K: Ord, V> SmallMap<K, V> {
     pub(super) fn insert(&mut self, key: K, value: V) -> Option<V> {
         match self.entries_for_resize() {
             Entries::Tree(tree) => tree.insert(key, value),
-            Entries::Slice(slice_entries) => match binary_search_key(slice_entries, &key) {
-                Ok(at) => Some(mem::replace(&mut slice_entries[at].1, value)),
+            Entries::Slice(sorted) => match binary_search_key(sorted, &key) {
+                Ok(at) => Some(mem::replace(&mut sorted[at].1, value)),
                 Err(at) => {
-                    let mut entries = mem::take(slice_entries).into_vec();
+                    let mut entries = mem::take(sorted).into_vec();
                     entries.reserve_exact(1);
                     entries.insert(at, (key, value));
-                    *slice_entries = entries.into();
+                    *sorted = entries.into();
                     None
                 }
             },
@@ -127,34 +127,34 @@ impl<K: Ord, V> SmallMap<K, V> {
     {
         match self.entries_for_resize() {
             Entries::Tree(tree) => tree.remove(key),
-            Entries::Slice(slice_entries) => {
-                let at = binary_search_key(slice_entries, key).ok()?;
-                let mut entries = mem::take(slice_entries).into_vec();
+            Entries::Slice(sorted) => {
+                let at = binary_search_key(sorted, key).ok()?;
+                let mut entries = mem::take(sorted).into_vec();
                 let (_, value) = entries.remove(at);
-                *slice_entries = entries.into();
+                *sorted = entries.into();
                 Some(value)
             }
         }
     }
 
-    /// Keeps only the entries for which `stays` returns `true`.
+    /// Keeps only the entries for which `keep` returns `true`.
     pub(super) fn retain(&mut self, mut keep: impl FnMut(&K, &V) -> bool) {
         match &mut self.0 {
             Entries::Tree(tree) => tree.retain(|key, value| keep(key, value)),
-            Entries::Slice(slice_entries) => {
-                let mut entries = mem::take(slice_entries).into_vec();
+            Entries::Slice(sorted) => {
+                let mut entries = mem::take(sorted).into_vec();
                 entries.retain(|(key, value)| keep(key, value));
-                *slice_entries = entries.into();
+                *sorted = entries.into();
             }
         }
     }
 
     /// Returns the entries for an insertion or removal, first converting a large slice to a tree.
     fn entries_for_resize(&mut self) -> &mut Entries<K, V> {
-        if let Entries::Slice(slice_entries) = &mut self.0
-            && slice_entries.len() >= SLICE_LEN_MAX
+        if let Entries::Slice(sorted) = &mut self.0
+            && sorted.len() >= SLICE_LEN_MAX
         {
-            let entries = mem::take(slice_entries).into_vec();
+            let entries = mem::take(sorted).into_vec();
             self.0 = Entries::Tree(Box::new(entries.into_iter().collect()));
         }
         &mut self.0
@@ -163,19 +163,19 @@ impl<K: Ord, V> SmallMap<K, V> {
     /// Iterates over the entries in key order.
     pub fn iter(&self) -> Iter<'_, K, V> {
         match &self.0 {
-            Entries::Slice(slice_entries) => Iter::Row(slice_entries.iter()),
+            Entries::Slice(sorted) => Iter::Slice(sorted.iter()),
             Entries::Tree(tree) => Iter::Tree(tree.iter()),
         }
     }
 
     /// Iterates over the entries in key order, with mutable values.
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
-        let (slice_entries, tree) = match &mut self.0 {
-            Entries::Slice(slice_entries) => (Some(slice_entries.iter_mut()), None),
+        let (sorted, tree) = match &mut self.0 {
+            Entries::Slice(sorted) => (Some(sorted.iter_mut()), None),
             Entries::Tree(tree) => (None, Some(tree.iter_mut())),
         };
-        let slice_entries = slice_entries.into_iter().flatten().map(|(key, value)| (&*key, value));
-        slice_entries.chain(tree.into_iter().flatten())
+        let sorted = sorted.into_iter().flatten().map(|(key, value)| (&*key, value));
+        sorted.chain(tree.into_iter().flatten())
     }
 
     /// Iterates over the keys in order.
@@ -190,16 +190,16 @@ impl<K: Ord, V> SmallMap<K, V> {
 }
 
 fn binary_search_key<K: Borrow<Q>, V, Q: Ord + ?Sized>(
-    slice_entries: &[(K, V)],
+    sorted: &[(K, V)],
     key: &Q,
 ) -> Result<usize, usize> {
-    slice_entries.binary_search_by(|(other, _)| other.borrow().cmp(key))
+    sorted.binary_search_by(|(other, _)| other.borrow().cmp(key))
 }
 
 /// An iterator over the entries of a [`SmallMap`].
 pub enum Iter<'a, K, V> {
     /// Iterates over the sorted-slice representation.
-    Row(slice::Iter<'a, (K, V)>),
+    Slice(slice::Iter<'a, (K, V)>),
     /// Iterates over the tree representation.
     Tree(btree_map::Iter<'a, K, V>),
 }
@@ -207,7 +207,7 @@ pub enum Iter<'a, K, V> {
 impl<K, V> Clone for Iter<'_, K, V> {
     fn clone(&self) -> Self {
         match self {
-            Self::Row(slice_entries) => Self::Row(slice_entries.clone()),
+            Self::Slice(sorted) => Self::Slice(sorted.clone()),
             Self::Tree(tree) => Self::Tree(tree.clone()),
         }
     }
@@ -218,14 +218,14 @@ impl<'a, K, V> Iterator for Iter<'a, K, V> {
 
     fn next(&mut self) -> Option<Self::Item> {
         match self {
-            Self::Row(slice_entries) => slice_entries.next().map(|(key, value)| (key, value)),
+            Self::Slice(sorted) => sorted.next().map(|(key, value)| (key, value)),
             Self::Tree(tree) => tree.next(),
         }
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
         match self {
-            Self::Row(slice_entries) => slice_entries.size_hint(),
+            Self::Slice(sorted) => sorted.size_hint(),
             Self::Tree(tree) => tree.size_hint(),
         }
     }
@@ -234,7 +234,7 @@ impl<'a, K, V> Iterator for Iter<'a, K, V> {
 impl<K, V> DoubleEndedIterator for Iter<'_, K, V> {
     fn next_back(&mut self) -> Option<Self::Item> {
         match self {
-            Self::Row(slice_entries) => slice_entries.next_back().map(|(key, value)| (key, value)),
+            Self::Slice(sorted) => sorted.next_back().map(|(key, value)| (key, value)),
             Self::Tree(tree) => tree.next_back(),
         }
     }
@@ -266,7 +266,7 @@ impl<K: Ord, V> IntoIterator for SmallMap<K, V> {
 
     fn into_iter(self) -> Self::IntoIter {
         match self.0 {
-            Entries::Slice(slice_entries) => slice_entries.into_vec().into_iter(),
+            Entries::Slice(sorted) => sorted.into_vec().into_iter(),
             Entries::Tree(tree) => tree.into_iter().collect::<Vec<_>>().into_iter(),
         }
     }

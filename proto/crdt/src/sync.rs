@@ -105,8 +105,8 @@ impl SyncFrame {
     fn vector_mut(&mut self) -> Option<(&mut VersionVector, Option<&mut Vec<SignedHead>>)> {
         match self {
             Self::Have(have) => Some((&mut have.vector, None)),
-            Self::Done(seen) | Self::Part(seen) => {
-                Some((&mut seen.vector, Some(&mut seen.tallies)))
+            Self::Done(proven) | Self::Part(proven) => {
+                Some((&mut proven.vector, Some(&mut proven.tallies)))
             }
             Self::Kept(vector) => Some((vector, None)),
             Self::Cuts(_) | Self::Parts(_) | Self::Changes(_) | Self::Floor(_) => None,
@@ -115,36 +115,31 @@ impl SyncFrame {
 
     /// Splits this frame into fragments that fit the per-frame limits.
     pub fn split(mut self) -> Vec<Self> {
-        let mut parts = Vec::new();
-        if let Some((vector, mut heads)) = self.vector_mut() {
-            loop {
-                let more = heads.as_ref().map_or(0, |heads| heads.len());
-                if vector.len() <= WRITERS_PER_FRAME && more <= SIGNED_HEADS_PER_FRAME {
-                    break;
-                }
-                let mut entries: Vec<(Writer, u64)> = mem::take(vector).into();
-                let rest = entries.split_off(entries.len().min(WRITERS_PER_FRAME));
-                *vector = VersionVector::from(rest);
-                let some =
-                    heads.as_mut().map(|t| t.drain(..more.min(SIGNED_HEADS_PER_FRAME)).collect());
-                let heads = some.unwrap_or_default();
-                parts.push(Self::Part(ProvenVector {
-                    vector: VersionVector::from(entries),
-                    tallies: heads,
-                }));
-            }
+        let Some((vector, heads)) = self.vector_mut() else { return vec![self] };
+        let mut no_heads = Vec::new();
+        let heads = heads.unwrap_or(&mut no_heads);
+        let mut frames = Vec::new();
+        while vector.len() > WRITERS_PER_FRAME || heads.len() > SIGNED_HEADS_PER_FRAME {
+            let mut entries: Vec<(Writer, u64)> = mem::take(vector).into();
+            *vector = entries.split_off(entries.len().min(WRITERS_PER_FRAME)).into();
+            let tallies = heads.drain(..heads.len().min(SIGNED_HEADS_PER_FRAME)).collect();
+            frames.push(Self::Part(ProvenVector { vector: entries.into(), tallies }));
         }
-        parts.push(self);
-        parts
+        frames.push(self);
+        frames
     }
 
     /// Reassembles a frame from the fragments that preceded it.
     pub fn with_fragments(mut self, parts: Vec<ProvenVector>) -> Self {
-        if let (false, Some((vector, mut heads))) = (parts.is_empty(), self.vector_mut()) {
+        if !parts.is_empty()
+            && let Some((vector, mut heads)) = self.vector_mut()
+        {
             let mut entries: Vec<(Writer, u64)> = Vec::new();
             for part in parts {
                 entries.extend(Vec::from(part.vector));
-                heads.iter_mut().for_each(|heads| heads.extend(part.tallies.iter().cloned()));
+                if let Some(heads) = &mut heads {
+                    heads.extend(part.tallies);
+                }
             }
             entries.extend(Vec::from(mem::take(vector)));
             *vector = VersionVector::from(entries);
@@ -199,9 +194,8 @@ impl SyncSummary {
     /// one session out of eight. The random comparisons mean that a malicious member cannot avoid
     /// detection by writing constantly, or by forging a collision of [`SyncSummary::contents`].
     pub fn should_compare_buckets(&self, other: &Self) -> bool {
-        let is_same = self.vector == other.vector;
-        let differs = self.contents != other.contents;
-        is_same && differs || self.salt_with(other).is_multiple_of(8)
+        let has_diverged = self.vector == other.vector && self.contents != other.contents;
+        has_diverged || self.salt_with(other).is_multiple_of(8)
     }
 
     /// Returns whether this side lacks at least `FAR_BEHIND_CHANGES` changes that `other` has seen.
@@ -289,6 +283,8 @@ pub enum GcResponse {
     No(GcRejection),
 }
 
+/// Implements `encode` and `decode`. The optional pattern matches the variant that carries changes,
+/// whose buffer is preallocated.
 macro_rules! frame {
     ($name:ty $(, $with_changes:pat => $changes:ident)?) => {
         impl $name {
@@ -301,9 +297,6 @@ macro_rules! frame {
             }
 
             /// Decodes a frame.
-            ///
-            /// # Errors
-            /// [`DecodeError`] if the bytes are malformed.
             pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
                 codec::decode(bytes, FRAME_BYTES_MAX)
             }
@@ -318,11 +311,10 @@ frame!(GcResponse);
 
 /// Encodes a frame that carries `changes` into a preallocated buffer.
 fn encode_preallocated(frame: &impl Serialize, changes: &[ByteBuf]) -> Vec<u8> {
-    // Encoding overhead per change and per frame.
-    let each = 5;
-    let around = 64;
-    let size: usize = changes.iter().map(|change| each + change.len()).sum();
-    let mut bytes = Vec::with_capacity(around + size);
+    const OVERHEAD_PER_CHANGE: usize = 5;
+    const OVERHEAD_PER_FRAME: usize = 64;
+    let size: usize = changes.iter().map(|change| OVERHEAD_PER_CHANGE + change.len()).sum();
+    let mut bytes = Vec::with_capacity(OVERHEAD_PER_FRAME + size);
     codec::append(&mut bytes, frame);
     bytes
 }
@@ -338,15 +330,14 @@ pub fn chunks(changes: &[SignedChange]) -> impl Iterator<Item = Vec<ByteBuf>> {
     let mut rest = changes;
     std::iter::from_fn(move || {
         let mut bytes = 0;
-        let fits = rest.iter().take(CHUNK_CHANGES).position(|change| {
+        let fitting = rest.iter().take(CHUNK_CHANGES).take_while(|change| {
             bytes += change.size_bytes();
-            bytes > CHUNK_BYTES
+            bytes <= CHUNK_BYTES
         });
-        let (chunk, later) =
-            rest.split_at(fits.unwrap_or(rest.len()).clamp(1, CHUNK_CHANGES).min(rest.len()));
+        // An oversized change gets a frame of its own.
+        let (chunk, later) = rest.split_at_checked(fitting.count().max(1))?;
         rest = later;
-        let chunk: Vec<_> = chunk.iter().map(|c| ByteBuf::from(c.encoded())).collect();
-        (!chunk.is_empty()).then_some(chunk)
+        Some(chunk.iter().map(|change| ByteBuf::from(change.encoded())).collect())
     })
 }
 
@@ -360,9 +351,6 @@ pub fn verify_changes(changes: Vec<ByteBuf>) -> Result<Vec<SignedChange>, Change
 }
 
 /// Like [`verify_changes`], with a signature cache that is shared between frames.
-///
-/// # Errors
-/// See [`verify_changes`].
 pub fn verify_changes_cached(
     changes: &[ByteBuf],
     cache: &mut SignatureCache,

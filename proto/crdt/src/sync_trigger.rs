@@ -128,7 +128,7 @@ impl DigestMismatches {
 
     /// Returns when to call [`poll`](Self::poll) next.
     pub fn deadline(&self) -> Option<Duration> {
-        self.mismatches.values().map(|difference| difference.due).min()
+        self.mismatches.values().map(|mismatch| mismatch.due).min()
     }
 
     /// Returns the next peer to sync with, given the current local digest `ours`. `can_start` says
@@ -136,14 +136,14 @@ impl DigestMismatches {
     /// ([`SyncTarget::DrawnOr`]) is postponed.
     pub fn poll(&mut self, now: Duration, ours: &[u8], can_start: bool) -> Option<SyncTarget> {
         loop {
-            let peer = *self.mismatches.iter().find(|(_, difference)| difference.due <= now)?.0;
-            let difference = self.mismatches.remove(&peer)?;
-            if difference.theirs == ours {
+            let peer = *self.mismatches.iter().find(|(_, mismatch)| mismatch.due <= now)?.0;
+            let mismatch = self.mismatches.remove(&peer)?;
+            if mismatch.theirs == ours {
                 continue;
             }
             // Sync only if the local digest is unchanged. A changed digest means that pushes are
             // arriving, which will probably resolve the mismatch.
-            if difference.ours == ours {
+            if mismatch.ours == ours {
                 return Some(SyncTarget::Differing(peer));
             }
             if can_start && now > self.last_match + DISAGREEMENT_MAX {

@@ -6,7 +6,6 @@
 //! number that others have already seen.
 
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::fmt;
 
 use peerage_types::codec;
@@ -59,10 +58,10 @@ impl Writer {
     /// Returns a 64-bit hash of this writer, which the GC watermark stores in place of the full ID.
     /// It is infeasible to construct another writer with the same hash.
     pub(super) fn fingerprint(&self) -> u64 {
-        let Ok((_, fingerprint)) = FINGERPRINTS.with_borrow_mut(|cache| {
-            cache.get_or_try_insert(
+        let (_, fingerprint) = FINGERPRINTS.with_borrow_mut(|cache| {
+            cache.get_or_insert(
                 |(cached, _)| cached == self,
-                || Ok::<_, Infallible>((*self, u64::from_be_bytes(short_hash(self)))),
+                || (*self, u64::from_be_bytes(short_hash(self))),
             )
         });
         fingerprint
@@ -131,7 +130,7 @@ impl VersionVector {
         true
     }
 
-    /// Keeps only the entries for which `stays` returns `true`.
+    /// Keeps only the entries for which `keep` returns `true`.
     pub(super) fn retain(&mut self, mut keep: impl FnMut(&Writer, u64) -> bool) {
         self.0.retain(|writer, seq| keep(writer, *seq));
     }
@@ -157,7 +156,7 @@ impl VersionVector {
     }
 }
 
-/// Returns [`hash`] of a value as 16 hex digits.
+/// Returns [`short_hash`] of a value as 16 hex digits.
 pub(super) fn hex_digest<T: Serialize>(value: &T) -> String {
     data_encoding::HEXLOWER.encode(&short_hash(value))
 }

@@ -20,7 +20,7 @@ use super::quota_error::QuotaExceeded;
 use super::register::ContextScope;
 use super::small_map::SmallMap;
 use super::vector::{Dot, Writer};
-use super::{DOCUMENT_BYTES_MAX, FIELDS_MAX, Outputs, Replica, seen_up_to};
+use super::{DOCUMENT_BYTES_MAX, FIELDS_MAX, Notify, Outputs, Replica, seen_up_to};
 
 /// The ETag value that stands for a document that does not exist.
 const ABSENT_TAG: &str = "nothing";
@@ -171,11 +171,8 @@ impl Replica {
         written
     }
 
-    /// Like [`write_all`](Self::write_all), but leaves the changes for [`sign_pending_changes`](Self::sign_pending_changes) to sign
-    /// in a batch.
-    ///
-    /// # Errors
-    /// See [`write_all`](Self::write_all).
+    /// Like [`write_all`](Self::write_all), but leaves the changes for
+    /// [`sign_pending_changes`](Self::sign_pending_changes) to sign in a batch.
     pub(super) fn write_unsigned(
         &mut self,
         edits: Vec<(Path, Edit)>,
@@ -185,17 +182,19 @@ impl Replica {
     ) -> Result<(Vec<EditOutcome>, Outputs), WriteError> {
         let fresh = Writer { node: self.key.node_id(), incarnation };
         let writer = self.choose_writer(&edits, fresh);
+        // A rejected write must change nothing, so it ticks a copy of the clock.
         let mut clock = self.clock.clone();
         let prepared = self.prepare_commit(edits, &actor.intern(), writer, &mut clock, now)?;
-        (self.clock, self.writer) = (clock, Some(writer));
+        self.clock = clock;
+        self.writer = Some(writer);
+
         let mut outputs = Outputs::default();
         let mut written = Vec::with_capacity(prepared.len());
         for (path, change) in prepared {
             if let Some(change) = &change {
                 self.unsigned.push(change.clone());
-                let mut next = self.apply_new_change(change.clone(), false, now);
-                next.send.push(change.clone());
-                outputs.extend(next);
+                outputs.extend(self.apply_new_change(change.clone(), Notify::WithCommit, now));
+                outputs.send.push(change.clone());
             }
             let document = self.document(&path);
             let stamp = change.as_ref().map(|change| change.stamp());
@@ -212,12 +211,12 @@ impl Replica {
     /// Returns the writer ID to use for `edits`: this process's current one if it is still usable,
     /// otherwise `fresh`.
     fn choose_writer(&self, edits: &[(Path, Edit)], fresh: Writer) -> Writer {
-        // Do not continue with a writer that has a version 0.1 incarnation if the new incarnation
-        // is tagged as a later version.
-        let Some(writer) = self.writer.filter(|writer| fresh.is_legacy() || !writer.is_legacy())
-        else {
+        let Some(writer) = self.writer else { return fresh };
+        // Do not continue with a version 0.1 incarnation if the new one is tagged as a later version.
+        if writer.is_legacy() && !fresh.is_legacy() {
             return fresh;
-        };
+        }
+        // The hash chain cannot continue without the hash of the latest change.
         let latest = Dot { writer, seq: self.vector.seen(&writer) };
         if latest.seq > 0 && self.hash_of(&latest).is_none() {
             return fresh;
@@ -241,9 +240,6 @@ impl Replica {
 
     /// Performs a dry run of [`write_all`](Self::write_all). Returns the unsigned change for each
     /// edit, or `None` for a no-op.
-    ///
-    /// # Errors
-    /// See [`write_all`](Self::write_all).
     pub fn would_write(
         &self,
         edits: Vec<(Path, Edit)>,
@@ -278,28 +274,29 @@ impl Replica {
             effective_edits.push((path, edit));
         }
         let count = effective_edits.iter().filter(|(_, edit)| !edit.is_empty()).count();
-        let together = format_args!("this write ({count} documents)");
-        check_limit(together, "the number of changes", count, COMMIT_CHANGES_MAX)?;
+        let subject = format_args!("this write ({count} documents)");
+        check_limit(subject, "the number of changes", count, COMMIT_CHANGES_MAX)?;
 
         let first = self.vector.seen(&writer) + 1;
         let commit = CommitRange::from_count(first, count);
         let mut dot = Dot { writer, seq: first };
         let mut previous_hash = self.hash_of(&Dot { writer, seq: first - 1 });
-        let prepared = effective_edits.into_iter().map(|(path, edit)| {
+        let mut prepared = Vec::with_capacity(effective_edits.len());
+        for (path, edit) in effective_edits {
             if edit.is_empty() {
-                return (path, None);
+                prepared.push((path, None));
+                continue;
             }
             let link = ChainLink { dot, previous_hash, commit };
             let change = self.build_change(&path, edit, link, actor, clock, now);
             dot.seq += 1;
             previous_hash = Some(change.hash());
-            (path, Some(change))
-        });
-        let prepared: Vec<_> = prepared.collect();
+            prepared.push((path, Some(change)));
+        }
 
         let changes = prepared.iter().filter_map(|(_, change)| change.as_ref());
         let size = changes.clone().map(|change| change.size_bytes()).sum();
-        check_limit(together, "the size in bytes", size, COMMIT_BYTES_MAX)?;
+        check_limit(subject, "the size in bytes", size, COMMIT_BYTES_MAX)?;
         for change in changes.clone() {
             // Run the same validation as peers do, so that a write is never acknowledged here and
             // then rejected there.
@@ -328,14 +325,18 @@ impl Replica {
         let empty = Document::default();
         let document = self.document(path).unwrap_or(&empty);
         clock.reset_if_in_future(now);
-        let at = clock.tick(now);
-        let later = document.latest_stamp().map(|latest| latest.at.next());
-        let at = at.max(later.filter(|later| later.wall_ms() <= WALL_MS_MAX).unwrap_or(at));
+        let mut at = clock.tick(now);
+        if let Some(latest) = document.latest_stamp()
+            && latest.at.next().wall_ms() <= WALL_MS_MAX
+        {
+            at = at.max(latest.at.next());
+        }
 
+        // Narrow the causal context until it is small enough for peers to accept.
         let mut context = self.causal_context(document, path, &edit, ContextScope::All);
-        for brief in [ContextScope::Siblings(16), ContextScope::Siblings(1)] {
+        for scope in [ContextScope::Siblings(16), ContextScope::Siblings(1)] {
             if context.reference_count() > max_references(path) {
-                context = self.causal_context(document, path, &edit, brief);
+                context = self.causal_context(document, path, &edit, scope);
             }
         }
         let CausalContext { mut based_on, mut removals_seen, mut replaced_removals } = context;
@@ -345,26 +346,23 @@ impl Replica {
         for dots in lists.chain([&mut removals_seen]).chain(&mut replaced_removals) {
             clamp_references(dots, dot);
         }
-        let takes_over =
-            replaced_removals.filter(|replaced_removals| *replaced_removals != removals_seen);
+        let takes_over = replaced_removals.filter(|replaced| *replaced != removals_seen);
 
         let trial = edit.until_ms.map(|until_ms| {
             let fields = edit.set.keys().chain(&edit.unset);
-            let before =
-                fields.filter_map(|f| Some((f.clone(), document.permanent_value(f)?.clone())));
-            Box::new(PendingConfirm {
-                until_ms,
-                before: before.collect::<BTreeMap<_, _>>().into_iter().collect(),
-            })
+            let fallbacks = fields.filter_map(|field| {
+                Some((field.clone(), document.permanent_value(field)?.clone()))
+            });
+            Box::new(PendingConfirm { until_ms, before: fallbacks.collect() })
         });
-        let change = Change {
+        SignedChange::unsigned(Change {
             datacenter: self.datacenter,
             dot,
             before,
             at,
             path: path.clone(),
             set: edit.set.into_iter().collect(),
-            apart: SmallMap::default(),
+            detached: SmallMap::default(),
             unset: edit.unset.into_iter().collect(),
             remove: edit.remove,
             based_on,
@@ -373,8 +371,7 @@ impl Replica {
             commit,
             trial,
             actor: actor.clone(),
-        };
-        SignedChange::unsigned(change)
+        })
     }
 
     fn causal_context(
@@ -409,16 +406,17 @@ impl Replica {
                 return Err(WriteError::Changed { path: path.clone(), expected, found });
             }
         }
-        let is_gone = !document.exists() && !document.has_conflicts();
-        if edit.remove && is_gone && !document.retains_expired_trial() {
+        let is_absent = !document.exists() && !document.has_conflicts();
+        if edit.remove && is_absent && !document.retains_expired_trial() {
             return Err(WriteError::NoDocument(path.clone()));
         }
-        if let Some(field) = edit.unset.iter().find(|f| document.is_noop_write(f, None)) {
+        if let Some(field) = edit.unset.iter().find(|field| document.is_noop_write(field, None)) {
             return Err(match document.exists() {
                 true => WriteError::NoField { path: path.clone(), field: field.clone() },
                 false => WriteError::NoDocument(path.clone()),
             });
         }
+
         if edit.remove && edit.until_ms.is_some() {
             // A document removal cannot be reverted automatically, so a trial (a write that reverts
             // unless confirmed) unsets every field instead.
@@ -428,34 +426,43 @@ impl Replica {
         edit.set.retain(|field, value| !document.is_noop_write(field, Some(value)));
         // Write-once fields cannot be unset.
         edit.unset.retain(|field| !is_terminal(path, field));
-        let depth = edit.set.values().map(codec::json_depth).max().unwrap_or(0);
-        check_limit(path, "the nesting of a value", depth, codec::JSON_DEPTH_MAX)?;
-        // Concurrent writes can merge into a document that exceeds the limits, and such a document
-        // must stay editable. So if an edit does not grow its document, only the edit's own size is
-        // checked. The same applies to edits of member records and write-once fields, because a
-        // malicious member could otherwise block them by filling the record.
-        let stands_alone =
-            is_small_record(path) || edit.set.keys().any(|field| is_terminal(path, field));
-        let document = if stands_alone { &empty } else { document };
-        let count = match document.field_count_after_edit(&edit.set, &edit.unset) {
-            more if more > document.live_field_count() => more,
-            _ => edit.set.len(),
-        };
-        check_limit(path, "the number of its fields", count, FIELDS_MAX)?;
-        let size = match document.json_size_after_edit(edit.set.iter(), edit.unset.iter()) {
-            more if more > document.live_json_size() => more,
-            _ => empty.json_size_after_edit(edit.set.iter(), [].iter()),
-        };
-        check_limit(path, "its size in bytes", size, DOCUMENT_BYTES_MAX)?;
+        check_document_limits(path, document, &edit)?;
         Ok(edit)
     }
 }
 
-/// Replaces each reference to `own` or a later change of its writer by one to its predecessor.
-fn clamp_references(dots: &mut Box<[Dot]>, own: Dot) {
-    if dots.iter().any(|seen| seen.covers(&own)) {
-        let previous = Dot { seq: own.seq - 1, ..own };
-        let clamped = dots.iter().map(|seen| if seen.covers(&own) { previous } else { *seen });
+/// Checks the nesting depth, field count and size that `edit` gives `document`.
+///
+/// Concurrent writes can merge into a document that exceeds the limits, and such a document must
+/// stay editable. So if an edit does not grow its document, only the edit's own size is checked. The
+/// same applies to edits of member records and write-once fields, because a malicious member could
+/// otherwise block them by filling the record.
+fn check_document_limits(path: &Path, document: &Document, edit: &Edit) -> Result<(), WriteError> {
+    let depth = edit.set.values().map(codec::json_depth).max().unwrap_or(0);
+    check_limit(path, "the nesting of a value", depth, codec::JSON_DEPTH_MAX)?;
+
+    let empty = Document::default();
+    let stands_alone =
+        is_small_record(path) || edit.set.keys().any(|field| is_terminal(path, field));
+    let document = if stands_alone { &empty } else { document };
+    let mut count = document.field_count_after_edit(&edit.set, &edit.unset);
+    if count <= document.live_field_count() {
+        count = edit.set.len();
+    }
+    check_limit(path, "the number of its fields", count, FIELDS_MAX)?;
+
+    let mut size = document.json_size_after_edit(edit.set.iter(), edit.unset.iter());
+    if size <= document.live_json_size() {
+        size = empty.json_size_after_edit(edit.set.iter(), [].iter());
+    }
+    check_limit(path, "its size in bytes", size, DOCUMENT_BYTES_MAX)
+}
+
+/// Replaces each reference to `new_dot` or a later change of its writer by one to its predecessor.
+fn clamp_references(dots: &mut Box<[Dot]>, new_dot: Dot) {
+    if dots.iter().any(|seen| seen.covers(&new_dot)) {
+        let previous = Dot { seq: new_dot.seq - 1, ..new_dot };
+        let clamped = dots.iter().map(|seen| if seen.covers(&new_dot) { previous } else { *seen });
         *dots = clamped.filter(|seen| seen.seq > 0).collect();
     }
 }

@@ -61,7 +61,7 @@ impl Change {
         let Ok(quoted) = SignedChange::verify(bytes.into()) else { return false };
         (quoted.datacenter, &quoted.path) == (self.datacenter, &self.path)
             && !quoted.is_equivocation_evidence()
-            && quoted.omitted_fields().next().is_none()
+            && !quoted.is_abridged()
     }
 
     fn has_valid_equivocation_proof(&self) -> bool {
@@ -73,7 +73,9 @@ impl Change {
     }
 
     fn evidence_bytes(&self, field: &str) -> Option<Vec<u8>> {
-        let value = self.path.is_member_record().then(|| self.set.get(field))??;
-        BASE64_NOPAD.decode(value.as_str()?.as_bytes()).ok()
+        if !self.path.is_member_record() {
+            return None;
+        }
+        BASE64_NOPAD.decode(self.set.get(field)?.as_str()?.as_bytes()).ok()
     }
 }

@@ -73,7 +73,7 @@ fn verify_and_convert(bytes: &[u8], previous: ChangeHash) -> Result<Change, Chan
         at: body.at,
         path: convert_name(&body.path)?,
         set: convert_keys(body.set)?.into_iter().collect(),
-        apart: SmallMap::default(),
+        detached: SmallMap::default(),
         unset: body.unset.iter().map(|name| convert_name(name)).collect::<Result<_, _>>()?,
         remove: body.remove,
         based_on: convert_keys(body.based_on)?.into_iter().collect(),

@@ -62,9 +62,12 @@ impl Signature {
         );
         let root = merkle_root(bodies, &mut paths);
         let bytes = key.sign(Domain::Change, &signed_message(datacenter, first, count, &root));
-        let inclusion =
-            |(index, path)| (count > 1).then(|| Box::new(InclusionProof { index, count, path }));
-        (0..count).zip(paths).map(inclusion).map(|inclusion| Self { bytes, inclusion }).collect()
+        (0..count).zip(paths).map(|(index, path)| Self::new(bytes, index, count, path)).collect()
+    }
+
+    fn new(bytes: [u8; SIGNATURE_LEN], index: u8, count: u8, path: Vec<Hash>) -> Self {
+        let inclusion = (count > 1).then(|| Box::new(InclusionProof { index, count, path }));
+        Self { bytes, inclusion }
     }
 
     /// Parses a signature from the start of `bytes`. Returns it and the remaining bytes.
@@ -76,9 +79,7 @@ impl Signature {
         let (signature, rest) = rest.split_first_chunk()?;
         let (path, rest) =
             rest.split_at_checked(32 * audit_path_len(index.into(), count.into()))?;
-        let path = path.as_chunks().0.to_vec();
-        let inclusion = (count > 1).then(|| Box::new(InclusionProof { index, count, path }));
-        Some((Self { bytes: *signature, inclusion }, rest))
+        Some((Self::new(*signature, index, count, path.as_chunks().0.to_vec()), rest))
     }
 
     /// Appends the encoded signature to `bytes`.
@@ -97,9 +98,10 @@ impl Signature {
 
     /// Returns the index in the batch, the batch size and the audit path.
     fn batch_position(&self) -> (u8, u8, &[Hash]) {
-        self.inclusion
-            .as_ref()
-            .map_or((0, 1, &[]), |inclusion| (inclusion.index, inclusion.count, &inclusion.path))
+        match &self.inclusion {
+            Some(proof) => (proof.index, proof.count, &proof.path),
+            None => (0, 1, &[]),
+        }
     }
 
     /// Verifies that the writer of `dot` signed the change whose body hash is `body`.
@@ -148,8 +150,8 @@ pub struct SignatureCache {
     /// The most recently verified signatures, each with the data that it covers. Several members
     /// often forward the same change in quick succession.
     claims: InternCache<(Hash, DataCenterId, Dot, u8, [u8; SIGNATURE_LEN])>,
-    /// The most recently hashed node at each tree level, as `[left, right, hash]`.
-    nodes: [Option<[Hash; 3]>; DEPTH_MAX],
+    /// The most recently hashed node at each tree level: its two children, and its hash.
+    nodes: [Option<([Hash; 2], Hash)>; DEPTH_MAX],
 }
 
 impl SignatureCache {
@@ -157,14 +159,21 @@ impl SignatureCache {
     /// by [`audit_path_len`].
     fn root_from_path(&mut self, index: usize, count: usize, body: Hash, path: &[Hash]) -> Hash {
         let Some((sibling, below)) = path.split_last() else { return body };
-        let (left, right) = match left_subtree_size(count) {
-            left if index < left => (self.root_from_path(index, left, body, below), *sibling),
-            left => (*sibling, self.root_from_path(index - left, count - left, body, below)),
+        let left_size = left_subtree_size(count);
+        let children = if index < left_size {
+            [self.root_from_path(index, left_size, body, below), *sibling]
+        } else {
+            [*sibling, self.root_from_path(index - left_size, count - left_size, body, below)]
         };
-        match &mut self.nodes[below.len()] {
-            Some([l, r, hash]) if (*l, *r) == (left, right) => *hash,
-            cached => cached.insert([left, right, node_hash(&left, &right)])[2],
+        let cached = &mut self.nodes[below.len()];
+        if let Some((cached_children, hash)) = *cached
+            && cached_children == children
+        {
+            return hash;
         }
+        let hash = node_hash(&children[0], &children[1]);
+        *cached = Some((children, hash));
+        hash
     }
 }
 
@@ -188,11 +197,11 @@ fn merkle_root(bodies: &[Hash], paths: &mut [Vec<Hash>]) -> Hash {
         return *one;
     }
     let (left, right) = bodies.split_at(left_subtree_size(bodies.len()));
-    let (of_left, of_right) = paths.split_at_mut(left.len());
-    let left = merkle_root(left, of_left);
-    let right = merkle_root(right, of_right);
-    of_left.iter_mut().for_each(|path| path.push(right));
-    of_right.iter_mut().for_each(|path| path.push(left));
+    let (left_paths, right_paths) = paths.split_at_mut(left.len());
+    let left = merkle_root(left, left_paths);
+    let right = merkle_root(right, right_paths);
+    left_paths.iter_mut().for_each(|path| path.push(right));
+    right_paths.iter_mut().for_each(|path| path.push(left));
     node_hash(&left, &right)
 }
 

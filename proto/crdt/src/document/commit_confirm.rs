@@ -8,7 +8,6 @@ use serde_json::Value;
 use super::{Document, TrackedChange};
 use crate::change::SignedChange;
 use crate::path::Field;
-use crate::sizes::Role;
 use crate::vector::Dot;
 
 /// A trial that is neither confirmed nor expired.
@@ -44,13 +43,13 @@ impl Document {
         if !self.has_trials {
             return Vec::new();
         }
-        let tried = self.trials().into_iter().map(|tried| tried.change);
+        let pending = self.trials().into_iter().map(|trial| trial.change);
         let reverted: Vec<SignedChange> =
-            tried.filter(|change| change.expired_trial(now_ms).is_some()).cloned().collect();
+            pending.filter(|change| change.expired_trial(now_ms).is_some()).cloned().collect();
 
         let mut fields = BTreeSet::new();
-        for (_, tracked) in self.history.iter_mut().filter(|(_, tracked)| !tracked.is_expired) {
-            if tracked.change.expired_trial(now_ms).is_some() {
+        for (_, tracked) in self.history.iter_mut() {
+            if !tracked.is_expired && tracked.change.expired_trial(now_ms).is_some() {
                 tracked.is_expired = true;
                 fields.extend(tracked.change.touched_fields().cloned());
             }
@@ -64,10 +63,7 @@ impl Document {
     /// Returns whether an expired trial still occupies space that cannot be evicted.
     pub(crate) fn retains_expired_trial(&self) -> bool {
         self.has_trials
-            && self
-                .history
-                .values()
-                .any(|tracked| tracked.is_expired && tracked.storage_role() != Role::History)
+            && self.history.values().any(|tracked| tracked.is_expired && !tracked.is_superseded())
     }
 
     /// Returns the field values as they will be once all trials expire, or `None` if no trial is
@@ -76,12 +72,9 @@ impl Document {
         if self.trials().is_empty() {
             return None;
         }
-        let fields = self.fields.keys();
-        Some(
-            fields
-                .filter_map(|field| Some((field.clone(), self.permanent_value(field)?.clone())))
-                .collect(),
-        )
+        let values =
+            self.fields.keys().filter_map(|field| Some((field, self.permanent_value(field)?)));
+        Some(values.map(|(field, value)| (field.clone(), value.clone())).collect())
     }
 
     /// Returns the dot of the change that originally wrote a field's value. For an expired trial,
@@ -95,8 +88,7 @@ impl Document {
         if !self.is_expired_trial(change) {
             return change.dot;
         }
-        let mut changes = self.history.values().rev().map(|tracked| &tracked.change);
-        let origin = changes.find(|other| {
+        let origin = self.changes().rfind(|other| {
             change.is_based_on(field, &other.dot) && other.set.get(field) == Some(value)
         });
         origin.map_or(change.dot, |origin| origin.dot)
@@ -124,12 +116,12 @@ impl Document {
             if change.trial.is_none() || *is_expired {
                 continue;
             }
-            let won = change.touched_fields().filter(|field| {
+            let won_fields = change.touched_fields().filter(|field| {
                 let register = self.fields.get(*field);
                 let winner = register.and_then(|register| self.winning_change(field, register));
                 winner.is_some_and(|winner| winner.dot == change.dot)
             });
-            let trial = ActiveTrial { change, fields: won.collect() };
+            let trial = ActiveTrial { change, fields: won_fields.collect() };
             if !trial.fields.is_empty() {
                 trials.push(trial);
             }
@@ -140,7 +132,7 @@ impl Document {
     /// Returns the writes that would confirm all pending trials: each affected field with its
     /// current value, or `None` if it is unset.
     pub fn confirmation_values(&self) -> BTreeMap<Field, Option<Value>> {
-        let fields = self.trials().into_iter().flat_map(|tried| tried.fields);
+        let fields = self.trials().into_iter().flat_map(|trial| trial.fields);
         fields.map(|field| (field.clone(), self.value(field.as_str()).cloned())).collect()
     }
 
@@ -148,14 +140,12 @@ impl Document {
     /// A new trial reverts to this value. A permanent write takes precedence over a concurrent
     /// trial.
     pub(crate) fn permanent_value(&self, field: &Field) -> Option<&Value> {
-        let siblings = self.fields.get(field)?.siblings().iter().rev();
-        let mut open = siblings.filter(|change| self.hiding_removal(change).is_none());
-        let latest = open.clone().next()?;
-        match (open.find(|change| change.trial.is_none()), &latest.trial) {
-            (Some(permanent), _) => permanent.set.get(field),
-            (None, Some(trial)) if self.has_seen_removals(latest) => trial.before.get(field),
-            _ => None,
+        let mut visible = self.visible_siblings(self.fields.get(field)?);
+        if let Some(permanent) = visible.clone().find(|change| change.trial.is_none()) {
+            return permanent.set.get(field);
         }
+        let latest = visible.next()?;
+        if self.has_seen_removals(latest) { latest.trial.as_ref()?.before.get(field) } else { None }
     }
 
     /// Returns the value that `change` currently gives `field`. For an expired trial, that is the
@@ -165,9 +155,9 @@ impl Document {
         change: &'d SignedChange,
         field: &Field,
     ) -> Option<&'d Value> {
-        match change.trial.as_ref().filter(|_| self.is_expired_trial(change)) {
-            Some(trial) => trial.before.get(field),
-            None => change.set.get(field),
+        match &change.trial {
+            Some(trial) if self.is_expired_trial(change) => trial.before.get(field),
+            _ => change.set.get(field),
         }
     }
 
@@ -180,8 +170,8 @@ impl Document {
     /// Returns the contribution of expired trials to the document's tag.
     pub(super) fn expired_trials_fingerprint(&self) -> u64 {
         let expired = self.history.values().filter(|tracked| tracked.is_expired);
-        let over = expired.filter(|tracked| tracked.storage_role() != Role::History);
-        over.fold(0, |sum: u64, tracked| {
+        let in_effect = expired.filter(|tracked| !tracked.is_superseded());
+        in_effect.fold(0, |sum: u64, tracked| {
             sum.wrapping_add(tracked.change.fingerprint().rotate_left(1))
         })
     }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Document, MergePolicy, merge_policy};
+use super::{Document, is_terminal};
 use crate::change::{Change, SignedChange};
 use crate::path::Field;
 use crate::register::{Register, TrackedChange};
@@ -11,7 +11,7 @@ use crate::sizes::Role;
 use crate::vector::{Dot, VersionVector};
 
 impl Document {
-    /// Shrinks the causal context that future writes must carry. `held` returns whether every
+    /// Shrinks the causal context that future writes must carry. `is_stable` returns whether every
     /// member has stored a change. A dot is dropped if every member has stored both that change and
     /// one that supersedes it.
     ///
@@ -20,47 +20,52 @@ impl Document {
     /// that a member might still store for another field: it must stay listed, or that member would
     /// treat it as new after reloading from disk.
     pub(crate) fn trim_causal_context(&mut self, is_stable: &impl Fn(&Dot) -> bool) {
-        let rare = [&self.removals, &self.tombstones].map(|register| register.has_empty_context());
-        if rare == [true; 2] && self.fields.values().all(Register::has_empty_context) {
+        if self.removals.has_empty_context()
+            && self.tombstones.has_empty_context()
+            && self.fields.values().all(Register::has_empty_context)
+        {
             return;
         }
-        let mut fields: BTreeMap<&Field, VersionVector> = BTreeMap::new();
-        let mut removals = VersionVector::default();
-        let mut tombs = VersionVector::default();
-        let covered = self.history.values().filter(|tracked| is_stable(&tracked.change.dot));
-        for change in covered.map(|tracked| &*tracked.change) {
+
+        // For each register, collect the dots that stable changes supersede.
+        let mut superseded_writes: BTreeMap<&Field, VersionVector> = BTreeMap::new();
+        let mut seen_removals = VersionVector::default();
+        let mut replaced_removals = VersionVector::default();
+        let stable = self.history.values().filter(|tracked| is_stable(&tracked.change.dot));
+        for TrackedChange { change, .. } in stable {
             for (field, seen) in &change.based_on {
-                add_dots(fields.entry(field).or_default(), seen);
+                add_dots(superseded_writes.entry(field).or_default(), seen);
             }
-            add_dots(&mut removals, &change.removals_seen);
+            add_dots(&mut seen_removals, &change.removals_seen);
             if change.remove {
-                add_dots(&mut tombs, change.takes_over.as_ref().unwrap_or(&change.removals_seen));
+                add_dots(&mut replaced_removals, change.replaced_removals());
             }
         }
-        let nothing = VersionVector::default();
+
+        // Drop those that are stable themselves.
+        let no_dots = VersionVector::default();
         for (field, register) in self.fields.iter_mut() {
-            let superseded = fields.get(field).unwrap_or(&nothing);
+            let superseded = superseded_writes.get(field).unwrap_or(&no_dots);
             register.trim_context(|dot| superseded.covers(dot) && is_stable(dot));
         }
         if !self.removals.has_empty_context() {
-            self.removals.trim_context(|dot| removals.covers(dot) && is_stable(dot));
+            self.removals.trim_context(|dot| seen_removals.covers(dot) && is_stable(dot));
         }
         if !self.tombstones.has_empty_context() {
-            self.tombstones.trim_context(|dot| tombs.covers(dot) && is_stable(dot));
+            self.tombstones.trim_context(|dot| replaced_removals.covers(dot) && is_stable(dot));
         }
+
+        // Put back the dots of changes that a member might still store for another field.
         for tracked in self.history.values() {
             let change = &tracked.change;
-            if tracked.storage_role() == Role::History
+            let is_superseded_on_all_members = tracked.is_superseded()
                 && change.touched_fields().all(|field| {
-                    fields.get(field).is_some_and(|superseded| superseded.covers(&change.dot))
-                })
-            {
+                    superseded_writes.get(field).is_some_and(|dots| dots.covers(&change.dot))
+                });
+            if is_superseded_on_all_members {
                 continue;
             }
-            for field in change
-                .touched_fields()
-                .filter(|field| merge_policy(&change.path, field) != MergePolicy::Terminal)
-            {
+            for field in change.touched_fields().filter(|field| !is_terminal(&change.path, field)) {
                 if let Some(register) = self.fields.get_mut(field) {
                     register.mark_superseded(&change.dot);
                 }
@@ -83,19 +88,16 @@ impl Document {
     /// document.
     pub(crate) fn tombstone_view(&self) -> TombstoneView<'_> {
         let mut touched: BTreeMap<&Field, usize> = BTreeMap::new();
-        for tracked in
-            self.history.values().filter(|tracked| tracked.storage_role() != Role::History)
-        {
-            tracked
-                .change
-                .touched_fields()
-                .for_each(|field| *touched.entry(field).or_default() += 1);
+        for tracked in self.history.values().filter(|tracked| !tracked.is_superseded()) {
+            for field in tracked.change.touched_fields() {
+                *touched.entry(field).or_default() += 1;
+            }
         }
         TombstoneView { document: self, touched }
     }
 
     /// Drops a tombstone, together with the superseded changes that are not newer than it and that
-    /// every member has stored (`held`). Returns the dropped changes.
+    /// every member has stored (`is_stable`). Returns the dropped changes.
     pub(crate) fn drop_tombstone(
         &mut self,
         tombstone: &SignedChange,
@@ -113,17 +115,17 @@ impl Document {
                 });
             }
         }
-        for removals in [false, true] {
-            let register = if removals { &mut self.removals } else { &mut self.tombstones };
-            if register.remove_sibling(&tombstone.dot) {
-                self.update_history_entry(stamp, |tracked| tracked.remove_register_ref(None));
-            }
+        if self.tombstones.remove_sibling(&tombstone.dot) {
+            self.update_history_entry(stamp, |tracked| tracked.remove_register_ref(None));
+        }
+        if self.removals.remove_sibling(&tombstone.dot) {
+            self.update_history_entry(stamp, |tracked| tracked.remove_register_ref(None));
         }
         self.refresh_all_fields();
-        let until = self.history.iter().take_while(|(other, _)| **other <= stamp);
-        let until = until.filter(|(_, tracked)| tracked.storage_role() == Role::History);
-        let mut dropped: Vec<SignedChange> =
-            until.map(|(_, tracked)| tracked.change.clone()).collect();
+
+        let not_newer = self.history.values().take_while(|tracked| tracked.change.stamp() <= stamp);
+        let superseded = not_newer.filter(|tracked| tracked.is_superseded());
+        let mut dropped = Vec::from_iter(superseded.map(|tracked| tracked.change.clone()));
         dropped.retain(|change| {
             is_stable(&change.dot) && self.evict_change(change.stamp(), change.dot)
         });
@@ -160,7 +162,7 @@ impl<'d> TombstoneView<'d> {
     }
 
     /// Returns whether a tombstone can be garbage-collected. Every member must have stored it and
-    /// the changes that it references (`held`). Also, no stored change must conflict with it or
+    /// the changes that it references (`is_stable`). Also, no stored change must conflict with it or
     /// become visible again without it.
     pub(crate) fn can_drop(
         &self,
@@ -177,29 +179,30 @@ impl<'d> TombstoneView<'d> {
             Some(Role::Live) => return false,
             Some(Role::Tombstone) => {}
         }
-        let mut still_unset = tombstone.unset.iter().filter(|field| {
-            let register = document.fields.get(*field);
-            register.is_some_and(|register| register.has_sibling(&tombstone.dot))
-        });
+
+        // Another change to a field that the tombstone unsets would become visible again.
+        let mut still_unset =
+            tombstone.unset.iter().filter(|field| document.has_sibling(field, &tombstone.dot));
         if !still_unset.all(|field| self.touched.get(field) == Some(&1)) {
             return false;
         }
 
         // Keep this tombstone if it references an earlier removal that no live change references.
         // Otherwise that removal would reappear as a conflict.
-        let mut needed = self
+        let mut earlier_removals = self
             .changes_in_role(Role::Tombstone)
-            .filter(|other| other.remove && has_seen_removal(tombstone, &other.dot));
-        if needed.any(|other| {
-            !self.changes_in_role(Role::Live).any(|live| has_seen_removal(live, &other.dot))
+            .filter(|earlier| earlier.remove && tombstone.has_seen_removal(&earlier.dot));
+        if earlier_removals.any(|removal| {
+            !self.changes_in_role(Role::Live).any(|live| live.has_seen_removal(&removal.dot))
         }) {
             return false;
         }
 
+        // A removal must stay while it hides, or conflicts with, a value.
         let mut with_values = self
             .changes_in_role(Role::Live)
             .filter(|change| !change.set.is_empty() || change.trial.is_some());
-        !tombstone.remove || with_values.all(|change| has_seen_removal(change, &tombstone.dot))
+        !tombstone.remove || with_values.all(|change| change.has_seen_removal(&tombstone.dot))
     }
 
     fn changes_in_role(&self, role: Role) -> impl Iterator<Item = &Change> {
@@ -208,11 +211,6 @@ impl<'d> TombstoneView<'d> {
             .filter(move |tracked| tracked.storage_role() == role)
             .map(|tracked| &*tracked.change)
     }
-}
-
-/// Returns whether `change` has seen the given removal.
-fn has_seen_removal(change: &Change, removal: &Dot) -> bool {
-    change.removals_seen.iter().any(|seen| seen.covers(removal))
 }
 
 fn add_dots(vector: &mut VersionVector, dots: &[Dot]) {

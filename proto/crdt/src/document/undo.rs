@@ -25,32 +25,33 @@ impl Document {
     /// Plans the undo of the changes selected by `should_undo`. A field whose current value comes
     /// from another change is left alone.
     pub(crate) fn undo_plan(&self, should_undo: impl Fn(&Dot) -> bool) -> UndoPlan {
-        let changes = self.history.values().map(|tracked| &tracked.change);
-        let (undone, others): (Vec<&SignedChange>, Vec<_>) =
-            changes.partition(|change| should_undo(&change.dot));
+        let (undone, kept): (Vec<&SignedChange>, Vec<_>) =
+            self.changes().partition(|change| should_undo(&change.dot));
         let mut plan = UndoPlan::default();
         if undone.is_empty() {
             return plan;
         }
+
+        // Rebuild the document without the undone changes and without expired trials.
+        let (expired_trials, permanent): (Vec<&SignedChange>, Vec<_>) =
+            kept.iter().partition(|change| self.is_expired_trial(change));
+        let left_out = [undone.clone(), expired_trials].concat();
         let mut restored = Self::default();
-        // Expired trials (unconfirmed changes that have reverted) are left out of the restored
-        // state.
-        let (ended, permanent): (Vec<&SignedChange>, Vec<_>) =
-            others.iter().partition(|change| self.is_expired_trial(change));
-        let gone = [undone.clone(), ended].concat();
-        for change in &permanent {
-            restored.merge((*change).clone(), &|_| u64::MAX);
+        for change in permanent {
+            restored.merge(change.clone(), &|_| u64::MAX);
         }
         restored.copy_trial_expiry(self);
+
         for field in self.fields.keys().chain(restored.fields.keys()).collect::<BTreeSet<_>>() {
-            let now = self.value_and_change(field);
-            let by = now.map(|(value, change)| self.origin_of_value(field, value, change));
-            if by.is_some_and(|dot| !should_undo(&dot)) {
+            let current = self.value_and_change(field);
+            if let Some((value, change)) = current
+                && !should_undo(&self.origin_of_value(field, value, change))
+            {
                 continue;
             }
             let is_lost = referenced_dots(&undone, field).any(|dot| {
                 !should_undo(dot)
-                    && !others.iter().any(|other| provides_or_supersedes(other, field, dot))
+                    && !kept.iter().any(|change| provides_or_supersedes(change, field, dot))
             });
             if is_lost {
                 plan.lost.insert(field.clone());
@@ -58,14 +59,14 @@ impl Document {
             }
             // Restore a value only if its change is still current or was superseded by an undone
             // change. Otherwise a change that has since been evicted must have overwritten it.
-            let before = restored.value_and_change(field).filter(|(_, change)| {
-                self.siblings(field.as_str()).any(|sibling| sibling.dot == change.dot)
-                    || referenced_dots(&gone, field).any(|seen| seen.covers(&change.dot))
+            let earlier = restored.value_and_change(field).filter(|(_, change)| {
+                self.has_sibling(field, &change.dot)
+                    || referenced_dots(&left_out, field).any(|seen| seen.covers(&change.dot))
             });
-            match (now, before) {
-                (Some((now, _)), Some((before, _))) if now == before => {}
-                (_, Some((before, _))) => drop(plan.set.insert(field.clone(), before.clone())),
-                (Some(_), None) => drop(plan.unset.insert(field.clone())),
+            match (current, earlier) {
+                (Some((current, _)), Some((earlier, _))) if current == earlier => {}
+                (_, Some((earlier, _))) => _ = plan.set.insert(field.clone(), earlier.clone()),
+                (Some(_), None) => _ = plan.unset.insert(field.clone()),
                 (None, None) => {}
             }
         }
@@ -74,8 +75,7 @@ impl Document {
 
     /// Returns whether any part of `change` is still in effect.
     pub fn is_in_force(&self, change: &SignedChange) -> bool {
-        let mut siblings = change.touched_fields().flat_map(|field| self.siblings(field.as_str()));
-        siblings.any(|sibling| sibling.dot == change.dot)
+        change.touched_fields().any(|field| self.has_sibling(field, &change.dot))
             || (change.remove && self.tombstones.has_sibling(&change.dot))
     }
 }
@@ -91,7 +91,6 @@ fn referenced_dots<'c>(
 /// Returns whether `change` makes the write `dot` to `field` available or irrelevant: either it is
 /// that write and still has the value, or it supersedes that write.
 fn provides_or_supersedes(change: &SignedChange, field: &Field, dot: &Dot) -> bool {
-    let seen = change.based_on.get(field).into_iter().flatten();
-    (change.dot == *dot && change.omitted_fields().all(|left_out| left_out != field))
-        || seen.into_iter().any(|seen| seen.covers(dot))
+    (change.dot == *dot && change.omitted_fields().all(|omitted| omitted != field))
+        || change.is_based_on(field, dot)
 }

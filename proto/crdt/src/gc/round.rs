@@ -13,6 +13,7 @@ use super::watermark::{
     ClosedWriter, GcAck, GcCertificate, GcProposal, GcWatermark, OPEN_WRITERS_MAX, TOMBSTONES_MAX,
 };
 use crate::path::Path;
+use crate::quota::PoolKind;
 use crate::vector::{Dot, VersionVector, Writer, short_hash};
 use crate::{Outputs, Replica, StoreOp};
 
@@ -83,9 +84,9 @@ impl Replica {
 
     /// Builds the next GC proposal, or returns `None` if there is nothing to close or collect.
     ///
-    /// `before` is this node's durable vector from a few seconds ago, because newer changes may not
-    /// have reached every member. `writing` lists the writers that members report as still in use.
-    /// Tombstones expire by the same limits as history, or regardless of age if `all` is set.
+    /// `earlier_vector` is this node's durable vector from a few seconds ago, because newer changes
+    /// may not have reached every member. `active_writers` are those that members report as still in
+    /// use. Tombstones expire by the same limits as history, unless `ignore_retention` is set.
     pub fn propose_gc(
         &self,
         members: &Membership,
@@ -94,40 +95,41 @@ impl Replica {
         ignore_retention: bool,
         now: Now,
     ) -> Option<GcProposal> {
-        let age_ms = self.limits.history_age.as_millis() as u64;
-        let (keep, before_ms) = match ignore_retention {
-            true => (0, u64::MAX),
-            false => (self.limits.history_changes, now.wall_ms.saturating_sub(age_ms)),
-        };
         if self.watermark.version() != self.stored_watermark.version() {
             return None;
         }
+        let age_ms = self.limits.history_age.as_millis() as u64;
         let recent_ms = now.wall_ms.saturating_sub(age_ms)..now.wall_ms.saturating_add(age_ms);
         let closes = self.closable_writers(members, earlier_vector, active_writers, &recent_ms);
         let closed: BTreeSet<&Writer> = closes.iter().map(|closing| &closing.writer).collect();
-        let open = earlier_vector
+        let open_entries: Vec<(Writer, u64)> = earlier_vector
             .iter()
-            .filter(|(writer, seq)| !closed.contains(writer) && self.durable.seen(writer) >= **seq);
-        let named = open.take(OPEN_WRITERS_MAX);
-        let vector =
-            VersionVector::from(named.map(|(writer, seq)| (*writer, *seq)).collect::<Vec<_>>());
-        let after = self.watermark.version().id;
-        let members = members.fingerprint();
-        let mut proposal = GcProposal { after, vector, closes, forgets: vec![], members };
+            .map(|(writer, seq)| (*writer, *seq))
+            .filter(|(writer, seq)| !closed.contains(writer) && self.durable.seen(writer) >= *seq)
+            .take(OPEN_WRITERS_MAX)
+            .collect();
+        let mut proposal = GcProposal {
+            after: self.watermark.version().id,
+            vector: open_entries.into(),
+            closes,
+            forgets: Vec::new(),
+            members: members.fingerprint(),
+        };
+
+        // Add the expired tombstones that this round makes safe to drop.
+        let keep = if ignore_retention { 0 } else { self.limits.history_changes };
+        let before_ms = if ignore_retention { u64::MAX } else { recent_ms.start };
         let is_stable = coverage_after_round(self.watermark.clone(), &proposal);
-        let mut forgets = Vec::new();
         for document in self.documents.values().filter(|document| document.sizes().markers > 0) {
-            let tombstones = document.tombstone_view();
-            let old = tombstones.expired_tombstones(keep, before_ms).into_iter();
-            forgets.extend(
-                old.filter(|tombstone| tombstones.can_drop(tombstone, &is_stable)).map(|m| m.dot),
-            );
-            if forgets.len() >= TOMBSTONES_MAX {
-                forgets.truncate(TOMBSTONES_MAX);
+            let view = document.tombstone_view();
+            let expired = view.expired_tombstones(keep, before_ms).into_iter();
+            let droppable = expired.filter(|tombstone| view.can_drop(tombstone, &is_stable));
+            proposal.forgets.extend(droppable.map(|tombstone| tombstone.dot));
+            if proposal.forgets.len() >= TOMBSTONES_MAX {
+                proposal.forgets.truncate(TOMBSTONES_MAX);
                 break;
             }
         }
-        proposal.forgets = forgets;
         (!proposal.closes.is_empty() || !proposal.forgets.is_empty()).then_some(proposal)
     }
 
@@ -135,7 +137,7 @@ impl Replica {
     /// former members, and all but the latest writer of each current member.
     ///
     /// A node without a member record might be new, with its record still in transit. Its writers
-    /// qualify only if their last write is outside `lately` (Unix milliseconds).
+    /// qualify only if their last write is outside `recent_ms` (Unix milliseconds).
     fn closable_writers(
         &self,
         members: &Membership,
@@ -151,37 +153,30 @@ impl Replica {
         let mut closes = Vec::new();
         for (node, mut writers) in by_node {
             if members.current.contains(&node) {
-                let in_use = active_writers.iter().chain(&self.writer);
-                let in_use: Vec<Writer> = in_use.filter(|w| w.node == node).copied().collect();
-                match in_use.is_empty() {
-                    true => {
-                        let latest = writers
-                            .iter()
-                            .copied()
-                            .max_by_key(|writer| self.last_write_time(writer));
-                        latest.map(|latest| writers.remove(&latest));
-                    }
-                    false => writers.retain(|writer| !in_use.contains(writer)),
+                let reported = active_writers.iter().chain(&self.writer);
+                let active = Vec::from_iter(reported.filter(|writer| writer.node == node));
+                if !active.is_empty() {
+                    writers.retain(|writer| !active.contains(&writer));
+                } else if let Some(&latest) =
+                    writers.iter().max_by_key(|writer| self.last_write_time(writer))
+                {
+                    writers.remove(&latest);
                 }
             } else if members.objecting.contains(&node) {
                 continue;
             } else if !members.ended.contains(&node) {
                 writers.retain(|writer| {
-                    !self
-                        .last_write_time(writer)
-                        .is_some_and(|at| recent_ms.contains(&at.wall_ms()))
+                    self.last_write_time(writer).is_none_or(|at| !recent_ms.contains(&at.wall_ms()))
                 });
             }
-            let resting = writers
-                .into_iter()
-                .filter(|writer| earlier_vector.seen(writer) == self.durable.seen(writer));
-            closes.extend(resting.filter_map(|writer| self.closing_summary(writer)));
+            writers.retain(|writer| earlier_vector.seen(writer) == self.durable.seen(writer));
+            closes.extend(writers.into_iter().filter_map(|writer| self.closing_summary(writer)));
         }
 
-        let mut beyond = 0;
+        let mut after_gap_total = 0;
         let fitting = closes.into_iter().take_while(|closing| {
-            beyond += closing.beyond.len();
-            beyond <= AFTER_GAP_TOTAL_MAX
+            after_gap_total += closing.beyond.len();
+            after_gap_total <= AFTER_GAP_TOTAL_MAX
         });
         fitting.take(self.watermark.max_writers_to_close()).collect()
     }
@@ -195,44 +190,43 @@ impl Replica {
     /// the writer. Returns `None` if some changes are not durable yet, or if too many follow a
     /// sequence gap.
     fn closing_summary(&self, writer: Writer) -> Option<ClosedWriter> {
-        let all = Dot { writer, seq: 0 }..=Dot { writer, seq: u64::MAX };
-        if self.undurable.range(all).next().is_some() {
+        let dots = Dot { writer, seq: 0 }..=Dot { writer, seq: u64::MAX };
+        if self.undurable.range(dots).next().is_some() {
             return None;
         }
         let seen = self.vector.seen(&writer);
-        let beyond = (Bound::Excluded(seen), Bound::Unbounded);
-        let beyond = self.log.get(&writer).into_iter().flat_map(|log| log.range(beyond));
-        let beyond: Vec<u64> = beyond.map(|(seq, _)| *seq).take(AFTER_GAP_MAX + 1).collect();
+        let after_gap = (Bound::Excluded(seen), Bound::Unbounded);
+        let logged = self.log.get(&writer).into_iter().flat_map(|log| log.range(after_gap));
+        let beyond: Vec<u64> = logged.map(|(seq, _)| *seq).take(AFTER_GAP_MAX + 1).collect();
         (beyond.len() <= AFTER_GAP_MAX).then_some(ClosedWriter { writer, seen, beyond })
     }
 
     /// Signs an acknowledgement of a GC proposal. The round is applied once all members have
     /// acknowledged it.
-    ///
-    /// # Errors
-    /// [`GcRejection`] if this node rejects the proposal.
     pub fn ack_gc(&mut self, proposal: &GcProposal) -> Result<GcAck, GcRejection> {
-        self.gc_rejection(proposal).map_or(Ok(()), Err)?;
+        self.check_gc_proposal(proposal)?;
         self.gc_rounds += 1;
         Ok(GcAck::sign(proposal, &self.key))
     }
 
-    /// Returns why this node rejects a GC proposal, or `None` if it accepts it.
-    fn gc_rejection(&self, proposal: &GcProposal) -> Option<GcRejection> {
-        let in_use = proposal.closes.iter().find(|closing| Some(closing.writer) == self.writer);
-        if let Some(closing) = in_use {
-            return Some(GcRejection::Writes(closing.writer));
+    fn check_gc_proposal(&self, proposal: &GcProposal) -> Result<(), GcRejection> {
+        if let Some(writer) = self.writer
+            && proposal.closes.iter().any(|closing| closing.writer == writer)
+        {
+            return Err(GcRejection::Writes(writer));
         }
-        let holds = self.watermark.descends_from(proposal.after) && self.matches_proposal(proposal);
-        (!holds).then_some(GcRejection::Differs)
+        if !self.watermark.descends_from(proposal.after) || !self.matches_proposal(proposal) {
+            return Err(GcRejection::Differs);
+        }
+        Ok(())
     }
 
     /// Returns whether this node has lost data: it acknowledged this GC round, but now lacks
     /// changes that the round covers. Having additional changes does not count.
     pub fn has_lost_acked_changes(&self, certificate: &GcCertificate) -> bool {
         let me = self.node_id();
-        let own = certificate.consents.iter().find(|(member, _)| *member == me);
-        own.is_some_and(|(_, ack)| ack.is_valid_for(&me, &certificate.cut))
+        let own_ack = certificate.consents.iter().find(|(member, _)| *member == me);
+        own_ack.is_some_and(|(_, ack)| ack.is_valid_for(&me, &certificate.cut))
             && self.lacks_changes_in_proposal(&certificate.cut)
     }
 
@@ -288,9 +282,7 @@ impl Replica {
         if self.watermark.has_recent_round(proposal) {
             return Some(Outputs::default());
         }
-        if self.gc_rejection(proposal).is_some() {
-            return None;
-        }
+        self.check_gc_proposal(proposal).ok()?;
         self.gc_rounds += 1;
         self.watermark = Arc::new(self.watermark.with_round(certificate));
         let mut outputs = Outputs::default();
@@ -323,8 +315,8 @@ impl Replica {
         self.fingerprint =
             self.fingerprint.wrapping_sub(old_fingerprint).wrapping_add(document.fingerprint());
         let after = document.sizes();
-        let reserved = tombstone.path.is_reserved();
-        self.record_evictions(reserved, before, after, &dropped, &mut outputs.commit);
+        let pool = PoolKind::of(&tombstone.path);
+        self.record_evictions(pool, before, after, &dropped, &mut outputs.commit);
     }
 
     /// Trims causal contexts below the GC watermark, so that later writes reference fewer changes,
@@ -334,15 +326,15 @@ impl Replica {
         if watermark.version().cuts == 0 {
             return;
         }
-        self.documents
-            .values_mut()
-            .for_each(|document| document.trim_causal_context(&|dot| watermark.covers(dot)));
+        for document in self.documents.values_mut() {
+            document.trim_causal_context(&|dot| watermark.covers(dot));
+        }
         self.documents.retain(|_, document| !document.is_empty());
         self.removed.retain(|path| self.documents.contains_key(path));
     }
 }
 
-/// Returns a predicate for whether a dot is covered by `floor` once `cut` is applied.
+/// Returns a predicate for whether a dot is covered by `watermark` once `proposal` is applied.
 fn coverage_after_round(
     watermark: Arc<GcWatermark>,
     proposal: &GcProposal,

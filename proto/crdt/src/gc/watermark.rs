@@ -174,9 +174,6 @@ impl GcCertificate {
     }
 
     /// Decodes a certificate.
-    ///
-    /// # Errors
-    /// [`DecodeError`] if the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(bytes, CERTIFICATE_BYTES_MAX)
     }
@@ -186,7 +183,7 @@ impl GcCertificate {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GcWatermark {
     #[serde(rename = "m")]
-    mark: GcVersion,
+    version: GcVersion,
     /// For each active writer, the sequence number up to which every member has its changes.
     #[serde(rename = "v")]
     vector: VersionVector,
@@ -203,7 +200,7 @@ pub struct GcWatermark {
 impl GcWatermark {
     /// Returns the version of this watermark.
     pub fn version(&self) -> GcVersion {
-        self.mark
+        self.version
     }
 
     /// Returns whether every member has this change or knows that it is superseded.
@@ -240,13 +237,14 @@ impl GcWatermark {
 
     /// Returns whether `id` identifies this watermark, possibly without some of its recent rounds.
     pub fn descends_from(&self, id: u64) -> bool {
-        if self.mark.id == id {
+        if self.version.id == id {
             return true;
         }
-        let latest: Vec<u64> = self.latest.iter().map(|latest| latest.cut.id()).collect();
-        (0..1u32 << latest.len()).any(|subset| {
-            let undone = latest.iter().enumerate().filter(|(at, _)| subset >> at & 1 == 1);
-            undone.fold(self.mark.id, |id, (_, cut)| id ^ cut) == id
+        let round_ids: Vec<u64> = self.latest.iter().map(|round| round.cut.id()).collect();
+        // Each bit of `subset` selects a round to leave out, which XOR removes from the ID.
+        (0..1u32 << round_ids.len()).any(|subset| {
+            let left_out = round_ids.iter().enumerate().filter(|(bit, _)| subset >> bit & 1 == 1);
+            left_out.fold(self.version.id, |id, (_, round_id)| id ^ round_id) == id
         })
     }
 
@@ -261,13 +259,12 @@ impl GcWatermark {
     /// Applies a GC round.
     pub fn add(&mut self, certificate: &GcCertificate) {
         let cut = &certificate.cut;
-        self.mark = GcVersion { cuts: self.mark.cuts + 1, id: self.mark.id ^ cut.id() };
+        self.version = GcVersion { cuts: self.version.cuts + 1, id: self.version.id ^ cut.id() };
         self.closed.extend(cut.closes.iter().map(|closing| closing.writer.fingerprint()));
         for (writer, seq) in cut.vector.iter() {
             self.vector.raise(*writer, *seq);
         }
-        let closed = &self.closed;
-        self.vector.retain(|writer, _| !closed.contains(&writer.fingerprint()));
+        self.vector.retain(|writer, _| !self.closed.contains(&writer.fingerprint()));
         self.latest.push(certificate.clone());
         let surplus = self.latest.len().saturating_sub(RECENT_ROUNDS_MAX);
         self.latest.drain(..surplus);
@@ -279,9 +276,6 @@ impl GcWatermark {
     }
 
     /// Decodes a watermark.
-    ///
-    /// # Errors
-    /// [`DecodeError`] if the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(bytes, WATERMARK_BYTES_MAX)
     }

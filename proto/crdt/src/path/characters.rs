@@ -1,8 +1,6 @@
-//! Character classes for name validation: combining marks and invisible characters.
+//! The invisible characters that names must not contain.
 
 use std::ops::RangeInclusive;
-
-use unicode_normalization::char::is_combining_mark;
 
 /// Unicode's `Default_Ignorable_Code_Point` property (DerivedCoreProperties.txt), which is stable
 /// for assigned characters, plus the interlinear annotation characters from U+FFF9, which are also
@@ -32,9 +30,4 @@ const INVISIBLE: [RangeInclusive<u32>; 18] = [
 /// direction control, filler or variation selector.
 pub(super) fn is_invisible(c: char) -> bool {
     !c.is_ascii() && INVISIBLE.iter().any(|range| range.contains(&u32::from(c)))
-}
-
-/// Returns whether a character is a combining mark, such as an accent, vowel sign or tone mark.
-pub(super) fn is_mark(c: char) -> bool {
-    is_combining_mark(c)
 }

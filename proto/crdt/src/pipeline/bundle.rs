@@ -103,12 +103,20 @@ impl PushQueue {
         self.changes.extend(changes);
     }
 
-    fn deadline(&self, wait: Option<Duration>) -> Option<Duration> {
+    /// Returns when to push, given the minimum `delay` after the last push, or `None` if the queue
+    /// is empty. Zero means at once.
+    fn deadline(&self, delay: Option<Duration>) -> Option<Duration> {
+        if self.changes.is_empty() {
+            return None;
+        }
         let has_capacity = self.changes.len() + self.largest_commit_len <= SIGNATURE_BATCH_MAX
             && self.bytes < BYTES_MAX;
-        let wait = wait.filter(|_| has_capacity && !self.is_urgent);
-        let due = self.last_push.zip(wait).map(|(pushed, wait)| pushed + wait);
-        (!self.changes.is_empty()).then_some(due.unwrap_or_default())
+        match (self.last_push, delay) {
+            (Some(last_push), Some(delay)) if has_capacity && !self.is_urgent => {
+                Some(last_push + delay)
+            }
+            _ => Some(Duration::ZERO),
+        }
     }
 
     fn take_changes(&mut self, now: Duration) -> Vec<SignedChange> {
@@ -149,13 +157,18 @@ impl PushBatcher {
     /// Returns when the batch should be pushed, or `None` if it is empty. Local changes to system
     /// records never wait, and neither does a forwarded member removal.
     pub fn due(&self) -> Option<Duration> {
-        let usual = self.mean_commit_time * WAIT_COMMITS;
-        let own = if self.is_busy { self.busy_delay() } else { usual };
-        let forwarded = if self.is_busy_forwarding { usual } else { usual.min(FORWARD_WAIT_MAX) };
-        let [own, forwarded] = [own, forwarded].map(|wait| (!self.is_stopping).then_some(wait));
-        let own = self.own.deadline(own.filter(|_| self.active_peer_count() > 0));
-        let own = own.map(|due| due.min(self.last_write + self.mean_commit_time * QUIET_COMMITS));
-        own.into_iter().chain(self.forwarded.deadline(forwarded)).min()
+        let usual_delay = self.mean_commit_time * WAIT_COMMITS;
+        let own_delay = if self.is_busy { self.busy_delay() } else { usual_delay };
+        let forward_delay =
+            if self.is_busy_forwarding { usual_delay } else { usual_delay.min(FORWARD_WAIT_MAX) };
+
+        // A sole writer does not batch, and a batch ends early once local writes pause.
+        let batches_own = !self.is_stopping && self.active_peer_count() > 0;
+        let quiet_at = self.last_write + self.mean_commit_time * QUIET_COMMITS;
+        let own_due =
+            self.own.deadline(batches_own.then_some(own_delay)).map(|due| due.min(quiet_at));
+        let forward_due = self.forwarded.deadline((!self.is_stopping).then_some(forward_delay));
+        own_due.into_iter().chain(forward_due).min()
     }
 
     /// Returns how many other members are pushing: those that pushed since this node's last batch,

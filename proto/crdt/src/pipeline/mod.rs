@@ -128,33 +128,46 @@ struct Group<R> {
 
 impl<R> Default for Group<R> {
     fn default() -> Self {
-        let outputs = Outputs::default();
-        let receipt_dots = BTreeSet::new();
-        Self { outputs, receipt_dots, has_local_write: false, replies: Vec::new() }
+        Self {
+            outputs: Outputs::default(),
+            receipt_dots: BTreeSet::new(),
+            has_local_write: false,
+            replies: Vec::new(),
+        }
     }
 }
 
 impl<R> Group<R> {
     fn is_empty(&self) -> bool {
-        let Outputs { commit, send, notify, ended, .. } = &self.outputs;
-        let outgoing = [send, notify, ended];
-        self.replies.is_empty()
-            && commit.is_empty()
-            && outgoing.iter().all(|changes| changes.is_empty())
+        self.replies.is_empty() && self.outputs.commit.is_empty() && !self.has_outgoing_changes()
+    }
+
+    /// Returns whether there is anything to send to peers or to report to watchers.
+    fn has_outgoing_changes(&self) -> bool {
+        let Outputs { send, notify, ended, .. } = &self.outputs;
+        !send.is_empty() || !notify.is_empty() || !ended.is_empty()
+    }
+
+    /// Converts the group into its outputs, marked as having stored nothing.
+    fn into_post_commit(self) -> PostCommit<R> {
+        let Self { outputs: Outputs { send, notify, ended, .. }, receipt_dots, replies, .. } = self;
+        let (ask, push) = if receipt_dots.is_empty() {
+            (Vec::new(), send)
+        } else {
+            send.into_iter().partition(|change| receipt_dots.contains(&change.dot))
+        };
+        PostCommit { news: notify, ended, push, ask, replies, stored: false, anew: false }
     }
 }
 
 impl<R> WritePipeline<R> {
     /// Creates a pipeline for a replica that is fully durable.
     pub fn new(replica: Replica) -> Self {
-        let pending = Group::default();
-        let committing = None;
-        let resyncs = VecDeque::new();
         Self {
             replica,
-            pending,
-            committing,
-            resyncs,
+            pending: Group::default(),
+            committing: None,
+            resyncs: VecDeque::new(),
             resynced_replica: None,
             undelivered_notifications: None,
             has_failed: false,
@@ -215,13 +228,13 @@ impl<R> WritePipeline<R> {
         self.pending.has_local_write |= !outputs.commit.is_empty();
         self.add_to_group(outputs);
         let mut receipt_dots = BTreeSet::new();
-        for (written, fields) in written.iter().zip(&touched) {
-            match &written.change {
-                Some(change) => drop(receipt_dots.insert(change.dot)),
+        for (outcome, fields) in written.iter().zip(&touched) {
+            match &outcome.change {
+                Some(change) => _ = receipt_dots.insert(change.dot),
                 // The edit changed nothing. Push the earlier changes that set these values again,
                 // because peers might not have them yet.
                 None => {
-                    let existing = changes_that_set_fields(&self.replica, &written.path, fields);
+                    let existing = changes_that_set_fields(&self.replica, &outcome.path, fields);
                     receipt_dots.extend(existing.keys());
                     self.pending.outputs.send.extend(existing.into_values());
                 }
@@ -257,13 +270,13 @@ impl<R> WritePipeline<R> {
         changes: impl IntoIterator<Item = SignedChange>,
         merge: impl Fn(&mut Replica, SignedChange) -> Outputs,
     ) -> bool {
-        let mut all = true;
+        let mut are_all_accepted = true;
         for change in changes {
             let outputs = merge(&mut self.replica, change);
-            all &= !outputs.untaken;
+            are_all_accepted &= !outputs.untaken;
             self.add_to_group(outputs);
         }
-        all
+        are_all_accepted
     }
 
     /// Writes the equivocation evidence that earlier merges produced ([`Outputs::testimony`]), so
@@ -294,16 +307,12 @@ impl<R> WritePipeline<R> {
     /// Applies a GC round that all members have acknowledged; see [`Replica::apply_gc`]. Returns whether
     /// it could be applied.
     pub fn apply_gc(&mut self, certificate: &GcCertificate) -> bool {
-        let outputs = self.replica.apply_gc(certificate);
-        let added = outputs.is_some();
-        outputs.into_iter().for_each(|outputs| self.add_to_group(outputs));
-        added
+        let Some(outputs) = self.replica.apply_gc(certificate) else { return false };
+        self.add_to_group(outputs);
+        true
     }
 
     /// Acknowledges a GC proposal; see [`Replica::ack_gc`].
-    ///
-    /// # Errors
-    /// [`GcRejection`](super::GcRejection) if this node rejects the proposal.
     pub fn ack_gc(&mut self, proposal: &GcProposal) -> Result<GcAck, super::GcRejection> {
         self.replica.ack_gc(proposal)
     }
@@ -392,7 +401,7 @@ impl<R> WritePipeline<R> {
         let mut group = mem::take(&mut self.pending);
         let commit = mem::take(&mut group.outputs.commit);
         if commit.is_empty() {
-            return Some(PipelineAction::Speak(into_post_commit(group, false)));
+            return Some(PipelineAction::Speak(group.into_post_commit()));
         }
         let commit = Arc::new(commit);
         self.committing = Some((commit.clone(), group));
@@ -406,34 +415,39 @@ impl<R> WritePipeline<R> {
     /// If the commit fails, the changes are notified a second time when they arrive again, and
     /// early notification is disabled from then on.
     pub fn take_early_notifications(&mut self) -> Vec<SignedChange> {
-        let group = self.committing.as_mut().map_or(&mut self.pending, |(_, group)| group);
-        let is_plain =
-            |change: &SignedChange| !change.path.is_reserved() && change.commit.is_none();
-        let waits = self.has_failed
+        let group = match &mut self.committing {
+            Some((_, group)) => group,
+            None => &mut self.pending,
+        };
+        let must_wait = self.has_failed
             || self.resynced_replica.is_some()
             || group.has_local_write
-            || !group.outputs.notify.iter().all(is_plain);
-        if waits { Vec::new() } else { mem::take(&mut group.outputs.notify) }
+            || group
+                .outputs
+                .notify
+                .iter()
+                .any(|change| change.path.is_reserved() || change.commit.is_some());
+        if must_wait { Vec::new() } else { mem::take(&mut group.outputs.notify) }
     }
 
     /// Takes the changes that can be forwarded before the next commit: settings of other nodes, which
     /// are already durable there. Returns none if they would overtake a change that must wait.
     pub fn take_early_forwards(&mut self) -> Vec<SignedChange> {
         let me = self.replica.node_id();
-        let is_remote_setting =
-            |change: &SignedChange| change.dot.writer.node != me && !change.path.is_reserved();
-        let waits = self.has_failed
+        let outgoing = &mut self.pending.outputs.send;
+        let must_wait = self.has_failed
             || self.committing.as_ref().is_some_and(|(_, group)| !group.outputs.send.is_empty())
             || !self.pending.receipt_dots.is_empty()
-            || !self.pending.outputs.send.iter().all(is_remote_setting);
-        if waits { Vec::new() } else { mem::take(&mut self.pending.outputs.send) }
+            || outgoing
+                .iter()
+                .any(|change| change.dot.writer.node == me || change.path.is_reserved());
+        if must_wait { Vec::new() } else { mem::take(outgoing) }
     }
 
     /// Returns whether the next commit only writes to disk, with nothing to send or notify
     /// afterwards.
     pub fn is_silent(&self) -> bool {
-        let Outputs { commit, send, notify, ended, .. } = &self.pending.outputs;
-        !commit.is_empty() && [send, notify, ended].iter().all(|outgoing| outgoing.is_empty())
+        !self.pending.outputs.commit.is_empty() && !self.pending.has_outgoing_changes()
     }
 
     fn start_resync(&mut self, resync: PendingResync<R>) -> PipelineAction<R> {
@@ -441,7 +455,7 @@ impl<R> WritePipeline<R> {
         let mut group = Group { replies: vec![reply], ..Group::default() };
         if snapshot.floor.version() <= self.replica.stored_gc_watermark().version() {
             // Another resync or a GC round has already brought this node up to date.
-            return PipelineAction::Speak(into_post_commit(group, false));
+            return PipelineAction::Speak(group.into_post_commit());
         }
         let Resync { replica, commit, news } = self.replica.resync_from(snapshot, now);
         group.outputs.notify = news;
@@ -457,13 +471,12 @@ impl<R> WritePipeline<R> {
     /// If no commit is in flight.
     pub fn committed(&mut self) -> PostCommit<R> {
         let (commit, group) = self.committing.take().expect("a commit is in flight");
-        let next = self.resynced_replica.take();
-        let resynced = next.is_some();
-        match next {
-            Some(next) => self.replica = next,
+        let was_resync = self.resynced_replica.is_some();
+        match self.resynced_replica.take() {
+            Some(replica) => self.replica = replica,
             None => self.replica.committed(&commit),
         }
-        PostCommit { anew: resynced, ..into_post_commit(group, true) }
+        PostCommit { stored: true, anew: was_resync, ..group.into_post_commit() }
     }
 
     /// Reports that the commit in flight failed, which also discards the pending group. Returns the
@@ -474,12 +487,12 @@ impl<R> WritePipeline<R> {
     /// If no commit is in flight.
     pub fn failed(&mut self) -> Vec<R> {
         let (_, failed) = self.committing.take().expect("a commit is in flight");
-        let gathered = mem::take(&mut self.pending);
-        let news = failed.outputs.notify.iter().chain(&gathered.outputs.notify);
-        self.undelivered_notifications = Some(news.map(|change| change.dot).collect());
+        let pending = mem::take(&mut self.pending);
+        let undelivered = failed.outputs.notify.iter().chain(&pending.outputs.notify);
+        self.undelivered_notifications = Some(undelivered.map(|change| change.dot).collect());
         (self.resynced_replica, self.has_failed) = (None, true);
         let resync_replies = self.resyncs.drain(..).map(|resync| resync.reply);
-        failed.replies.into_iter().chain(gathered.replies).chain(resync_replies).collect()
+        failed.replies.into_iter().chain(pending.replies).chain(resync_replies).collect()
     }
 
     /// Replaces the replica with one reloaded from disk after a failed commit. Returns the stored
@@ -488,20 +501,10 @@ impl<R> WritePipeline<R> {
     /// The process writes under a new incarnation from here on, because the failed commit might
     /// have reached the disk after all.
     pub fn reloaded(&mut self, replica: Replica) -> Vec<SignedChange> {
-        let before = mem::replace(&mut self.replica, replica);
+        let previous = mem::replace(&mut self.replica, replica);
         let unnotified = self.undelivered_notifications.take().unwrap_or_default();
-        self.replica.resume_from(&before, &unnotified)
+        self.replica.resume_from(&previous, &unnotified)
     }
-}
-
-/// Converts a durable group into its outputs.
-fn into_post_commit<R>(group: Group<R>, stored: bool) -> PostCommit<R> {
-    let Group { outputs: Outputs { send, notify, ended, .. }, receipt_dots, replies, .. } = group;
-    let (ask, push) = match receipt_dots.is_empty() {
-        true => (Vec::new(), send),
-        false => send.into_iter().partition(|change| receipt_dots.contains(&change.dot)),
-    };
-    PostCommit { news: notify, ended, push, ask, replies, stored, anew: false }
 }
 
 /// Returns the changes that set the current values of `fields`.

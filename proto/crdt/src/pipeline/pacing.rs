@@ -37,11 +37,14 @@ pub struct Pacing {
     pushes: usize,
     /// Whether a caller other than a writer is waiting for the next commit.
     is_urgent: bool,
-    /// The number of writes in the commit in flight, and its start time.
-    running_commit: (usize, Duration),
-    /// The number of local writes that the next commit waits for, and the time at which it stops
-    /// waiting.
-    expected_writes: (usize, Duration),
+    /// Number of local writes in the commit in flight.
+    running_writes: usize,
+    /// When the commit in flight started.
+    running_since: Duration,
+    /// Number of local writes that the next commit waits for.
+    expected_writes: usize,
+    /// When the next commit stops waiting for them.
+    expected_until: Duration,
     /// When the last two commits with local writes finished, oldest first.
     recent_write_commits: [Option<Duration>; 2],
 }
@@ -64,7 +67,7 @@ impl Pacing {
     }
 
     /// Returns when the next commit should start. `since` is the earliest time at which it could
-    /// have started.
+    /// have started. `is_silent` says that it has nothing to send or notify.
     pub fn start_time(&self, since: Duration, is_silent: bool) -> Duration {
         let is_writing =
             self.recent_write_commits[0].is_some_and(|written| since < written + WRITING_WINDOW);
@@ -73,25 +76,25 @@ impl Pacing {
             _ if self.is_urgent => since,
             0 if is_silent && awaits_write => since + MERGES_WAIT_FOR_WRITE,
             0 if is_silent => since + MERGES_WAIT,
-            writes if (1..self.expected_writes.0).contains(&writes) => self.expected_writes.1,
+            writes if (1..self.expected_writes).contains(&writes) => self.expected_until,
             _ => since,
         }
     }
 
     /// Records that a commit has started.
     pub fn begin(&mut self, now: Duration) {
-        self.running_commit = (std::mem::take(&mut self.writes), now);
+        self.running_writes = std::mem::take(&mut self.writes);
+        self.running_since = now;
         (self.pushes, self.is_urgent) = (0, false);
     }
 
     /// Records that the commit is durable, and expects its writers to write again soon. Returns the
     /// commit's duration.
     pub fn end(&mut self, now: Duration) -> Duration {
-        let writes = self.running_commit.0;
-        let duration = now.saturating_sub(self.running_commit.1);
-        if writes > 0 {
-            let wait = (duration * WRITERS_WAIT_COMMITS).min(WRITERS_WAIT_MAX);
-            self.expected_writes = (writes + self.writes, now + wait);
+        let duration = now.saturating_sub(self.running_since);
+        if self.running_writes > 0 {
+            self.expected_writes = self.running_writes + self.writes;
+            self.expected_until = now + (duration * WRITERS_WAIT_COMMITS).min(WRITERS_WAIT_MAX);
             self.recent_write_commits = [self.recent_write_commits[1], Some(now)];
         }
         duration

@@ -6,9 +6,9 @@ use serde_json::json;
 
 use super::*;
 use crate::tests::laws::{
-    DC, new_replica, node_key, set_field_edit, test_actor, test_field, time_at_ms,
+    DC, load_replica, new_replica, node_key, set_field_edit, test_actor, test_field, time_at_ms,
 };
-use crate::{GcWatermark, HOLD_MAX, Limits, VersionVector};
+use crate::{HOLD_MAX, Limits, VersionVector};
 
 const PATHS: [&str; 3] = ["a", "b", "c"];
 
@@ -210,15 +210,7 @@ impl Disk {
     fn load_replica(&self) -> Replica {
         let changes =
             self.changes.values().map(|bytes| SignedChange::decode_trusted(bytes.clone()).unwrap());
-        Replica::load(
-            DC,
-            node_key(3),
-            minimal_history_limits(),
-            changes,
-            self.seen.clone(),
-            GcWatermark::default(),
-            time_at_ms(1000),
-        )
+        load_replica(3, minimal_history_limits(), changes, self.seen.clone(), 1000)
     }
 }
 

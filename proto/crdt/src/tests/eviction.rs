@@ -8,8 +8,8 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::laws::{
-    DC, new_replica, node_key, render_state, set_field_edit, test_actor, test_field, test_path,
-    time_at_ms,
+    DC, load_replica, new_replica, node_key, render_state, set_field_edit, test_actor, test_field,
+    test_path, time_at_ms,
 };
 use crate::*;
 
@@ -71,15 +71,7 @@ fn evicted_middle_write_causes_no_conflict() {
     merge_and_commit(&mut late, &[first]);
     sync_from(&mut late, &whole);
     let (kept, seen) = whole.delta(&VersionVector::default());
-    let again = Replica::load(
-        DC,
-        node_key(3),
-        Limits::default(),
-        kept,
-        seen.vector,
-        GcWatermark::default(),
-        time_at_ms(9000),
-    );
+    let again = load_replica(3, Limits::default(), kept, seen.vector, 9000);
     for node in [&whole, &late, &again] {
         assert_eq!(node.conflicts().count(), 0);
         assert_eq!(render_state(node), render_state(&whole));

@@ -5,8 +5,8 @@ use peerage_types::time::Hlc;
 use serde_json::json;
 
 use super::laws::{
-    DC, new_replica, node_key, render_state, set_field_edit, test_actor, test_field, test_path,
-    time_at_ms,
+    DC, load_replica, new_replica, node_key, render_state, set_field_edit, set_text_edit,
+    test_actor, test_field, test_path, time_at_ms,
 };
 use crate::change::{REFERENCES_MAX, WALL_MS_MAX};
 use crate::sync::ProvenVector;
@@ -25,6 +25,11 @@ fn write_and_commit(
         node.write(document_path, edit, test_actor(), 1, time_at_ms(wall_ms)).unwrap();
     node.committed(&outputs.commit);
     written.change.expect("it says something new")
+}
+
+/// Sets one field of the test document, and commits.
+fn set_field(node: &mut Replica, field_index: u8, value: u8, wall_ms: u64) -> SignedChange {
+    write_and_commit(node, &test_path(), set_field_edit(field_index, value), wall_ms)
 }
 
 fn receive_change(node: &mut Replica, change: &SignedChange) {
@@ -55,13 +60,9 @@ fn current_value(node: &Replica) -> Option<&serde_json::Value> {
 #[test]
 fn duplicate_timestamp_cannot_undo_a_removal() {
     let at: Path = "@member/x".parse().unwrap();
-    let say = |field: &str, value: &str| Edit {
-        set: [(field.parse().unwrap(), json!(value))].into(),
-        ..Edit::default()
-    };
     let mut attacker = new_replica(M);
-    let removal = write_and_commit(&mut attacker, &at, say("removed", "by m"), 1000);
-    let other = write_and_commit(&mut attacker, &at, say("name", "back"), 2000);
+    let removal = write_and_commit(&mut attacker, &at, set_text_edit("removed", "by m"), 1000);
+    let other = write_and_commit(&mut attacker, &at, set_text_edit("name", "back"), 2000);
     let duplicate =
         SignedChange::sign(Change { at: removal.at, ..Change::clone(&other) }, &node_key(M));
     for order in [[&removal, &duplicate], [&duplicate, &removal]] {
@@ -98,13 +99,16 @@ fn member_record_cannot_be_deleted() {
 fn every_removal_vote_is_kept() {
     let at: Path = "@member/x".parse().unwrap();
     let removal = |n: u8, times: u64| {
-        let say = |text: String| Edit {
-            set: [("removed".parse().unwrap(), json!(text))].into(),
-            ..Edit::default()
-        };
         let mut node = new_replica(n);
         (0..times)
-            .map(|t| write_and_commit(&mut node, &at, say(format!("{n}.{t}")), 1000 * t + 1000))
+            .map(|t| {
+                write_and_commit(
+                    &mut node,
+                    &at,
+                    set_text_edit("removed", &format!("{n}.{t}")),
+                    1000 * t + 1000,
+                )
+            })
             .collect()
     };
     let ours: Vec<_> = removal(1, 2);
@@ -121,10 +125,7 @@ fn every_removal_vote_is_kept() {
 fn vector_entries_need_the_writers_signature() {
     let mut honest = new_replica(1);
     let mut node = new_replica(0);
-    receive_change(
-        &mut node,
-        &write_and_commit(&mut honest, &test_path(), set_field_edit(0, 1), 1000),
-    );
+    receive_change(&mut node, &set_field(&mut honest, 0, 1, 1000));
     let writer = *honest.vector().iter().next().unwrap().0;
     let invented = (0..1000).map(|n| (Writer { incarnation: 100 + n, ..writer }, 5));
     let vector =
@@ -133,10 +134,7 @@ fn vector_entries_need_the_writers_signature() {
     absorb_vector(&mut node, &claim);
     assert!(node.is_unproven(&claim) && !node.is_unproven(&honest.delta(node.vector()).1));
     assert_eq!(node.vector(), honest.vector());
-    receive_change(
-        &mut node,
-        &write_and_commit(&mut honest, &test_path(), set_field_edit(0, 2), 2000),
-    );
+    receive_change(&mut node, &set_field(&mut honest, 0, 2, 2000));
     assert_eq!(current_value(&node), Some(&json!(2)));
 }
 
@@ -146,7 +144,7 @@ fn vector_entries_need_the_writers_signature() {
 fn change_cannot_supersede_its_successors() {
     let mut honest = new_replica(1);
     let mut attacker = new_replica(M);
-    let first = write_and_commit(&mut honest, &test_path(), set_field_edit(0, 1), 1000);
+    let first = set_field(&mut honest, 0, 1, 1000);
     receive_change(&mut attacker, &first);
     let claim = forge_change(&mut attacker, set_field_edit(0, 2), |change| {
         let all = Dot { seq: 1 << 56, ..first.dot };
@@ -154,24 +152,15 @@ fn change_cannot_supersede_its_successors() {
     });
     receive_change(&mut honest, &claim);
     assert_eq!(current_value(&honest), Some(&json!(2)));
-    let later = write_and_commit(&mut honest, &test_path(), set_field_edit(0, 3), 4000);
-    let last = write_and_commit(&mut honest, &test_path(), set_field_edit(0, 4), 5000);
+    let later = set_field(&mut honest, 0, 3, 4000);
+    let last = set_field(&mut honest, 0, 4, 5000);
     assert_eq!(current_value(&honest), Some(&json!(4)));
     for order in [[&first, &claim, &later, &last], [&last, &claim, &first, &later]] {
         let mut node = new_replica(0);
         order.into_iter().for_each(|change| receive_change(&mut node, change));
         assert_eq!(current_value(&node), Some(&json!(4)));
         let (kept, seen) = node.delta(&VersionVector::default());
-        let limits = Limits::default();
-        let again = Replica::load(
-            DC,
-            node_key(0),
-            limits,
-            kept,
-            seen.vector,
-            GcWatermark::default(),
-            time_at_ms(1),
-        );
+        let again = load_replica(0, Limits::default(), kept, seen.vector, 1);
         assert_eq!(current_value(&again), Some(&json!(4)));
     }
 }
@@ -189,10 +178,7 @@ fn write_after_maximum_timestamp_is_accepted() {
     for other in [&mut honest, &mut node] {
         receive_change(other, &last);
     }
-    receive_change(
-        &mut node,
-        &write_and_commit(&mut honest, &test_path(), set_field_edit(0, 2), 4000),
-    );
+    receive_change(&mut node, &set_field(&mut honest, 0, 2, 4000));
     assert_eq!(current_value(&node), Some(&json!(2)));
     assert_eq!(node.conflicts().count(), 0);
 }
@@ -219,10 +205,7 @@ fn write_after_huge_causal_context_is_accepted() {
         receive_change(&mut honest, &much);
         receive_change(&mut node, &much);
     }
-    receive_change(
-        &mut node,
-        &write_and_commit(&mut honest, &test_path(), set_field_edit(0, 9), 9000),
-    );
+    receive_change(&mut node, &set_field(&mut honest, 0, 9, 9000));
     assert_eq!(current_value(&node), Some(&json!(9)));
 }
 
@@ -230,7 +213,7 @@ fn write_after_huge_causal_context_is_accepted() {
 #[test]
 fn equivocation_converges_and_is_attributed() {
     let mut attacker = new_replica(M);
-    let one = write_and_commit(&mut attacker, &test_path(), set_field_edit(0, 1), 1000);
+    let one = set_field(&mut attacker, 0, 1, 1000);
     let other =
         Change { set: [(test_field(0), json!(2))].into_iter().collect(), ..Change::clone(&one) };
     let other = SignedChange::sign(other, &node_key(M));
@@ -251,7 +234,7 @@ fn equivocation_converges_and_is_attributed() {
 /// Sync sessions must not resend an equivocator's changes forever.
 #[test]
 fn converged_nodes_do_not_resend_equivocators_changes() {
-    let one = write_and_commit(&mut new_replica(M), &test_path(), set_field_edit(0, 1), 1000);
+    let one = set_field(&mut new_replica(M), 0, 1, 1000);
     let other = Change { path: "d/other".parse().unwrap(), ..Change::clone(&one) };
     let other = SignedChange::sign(other, &node_key(M));
     let mut here = new_replica(0);
@@ -270,15 +253,11 @@ fn converged_nodes_do_not_resend_equivocators_changes() {
 #[test]
 fn superseded_equivocation_still_converges() {
     let both = [(test_field(0), json!(1)), (test_field(1), json!(1))].into();
-    let honest = write_and_commit(
-        &mut new_replica(1),
-        &test_path(),
-        Edit { set: both, ..Edit::default() },
-        1000,
-    );
+    let edit = Edit { set: both, ..Edit::default() };
+    let honest = write_and_commit(&mut new_replica(1), &test_path(), edit, 1000);
     let mut attacker = new_replica(M);
-    let one = write_and_commit(&mut attacker, &test_path(), set_field_edit(0, 2), 400);
-    let next = write_and_commit(&mut attacker, &test_path(), set_field_edit(0, 9), 500);
+    let one = set_field(&mut attacker, 0, 2, 400);
+    let next = set_field(&mut attacker, 0, 9, 500);
     let based_on = [(test_field(0), [honest.dot].into())].into_iter().collect();
     let other = SignedChange::sign(Change { based_on, ..Change::clone(&one) }, &node_key(M));
     let mut here = new_replica(0);
@@ -296,8 +275,8 @@ fn superseded_equivocation_still_converges() {
 #[test]
 fn hash_chain_exposes_equivocation() {
     let mut attacker = new_replica(M);
-    let one = write_and_commit(&mut attacker, &test_path(), set_field_edit(0, 1), 1000);
-    let next = write_and_commit(&mut attacker, &test_path(), set_field_edit(1, 1), 1001);
+    let one = set_field(&mut attacker, 0, 1, 1000);
+    let next = set_field(&mut attacker, 1, 1, 1001);
     let other =
         Change { set: [(test_field(0), json!(2))].into_iter().collect(), ..Change::clone(&one) };
     let other = SignedChange::sign(other, &node_key(M));
@@ -331,12 +310,8 @@ fn withheld_change_is_repaired_by_another_member() {
     let mut late = new_replica(0);
     let changes: Vec<_> = (0..3)
         .map(|n| {
-            write_and_commit(
-                &mut honest,
-                &format!("d/{n}").parse().unwrap(),
-                set_field_edit(0, n),
-                1000,
-            )
+            let path = format!("d/{n}").parse().unwrap();
+            write_and_commit(&mut honest, &path, set_field_edit(0, n), 1000)
         })
         .collect();
     receive_change(&mut late, &changes[0]);
@@ -354,10 +329,9 @@ fn gc_round_needs_every_members_signature() {
     let mut one = new_replica(0);
     let mut other = new_replica(1);
     let removal = Edit { remove: true, ..Edit::default() };
-    for change in [
-        write_and_commit(&mut one, &test_path(), set_field_edit(0, 1), 1),
-        write_and_commit(&mut one, &test_path(), removal, 2),
-    ] {
+    for change in
+        [set_field(&mut one, 0, 1, 1), write_and_commit(&mut one, &test_path(), removal, 2)]
+    {
         receive_change(&mut other, &change);
     }
     let current: BTreeSet<NodeId> = [0, 1].map(|n| node_key(n).node_id()).into();
@@ -381,7 +355,7 @@ fn forged_future_context_does_not_win_forever() {
     let mut honest = new_replica(1);
     let mut attacker = new_replica(M);
     let mut node = new_replica(0);
-    let first = write_and_commit(&mut honest, &test_path(), set_field_edit(0, 1), 1000);
+    let first = set_field(&mut honest, 0, 1, 1000);
     for (of_m, claimed) in [(61, 2), (62, 4000), (63, 1 << 56)] {
         let claim = forge_change(&mut attacker, set_field_edit(0, of_m), |change| {
             change.at = Hlc(Hlc::at(WALL_MS_MAX).0 | 0xffff);
@@ -392,19 +366,15 @@ fn forged_future_context_does_not_win_forever() {
         receive_change(&mut node, &claim);
         // Like the agent, pass a fresh incarnation with each write. The replica uses it only if it
         // needs a new writer ID.
-        let written = honest.write(
-            &test_path(),
-            set_field_edit(0, 2),
-            test_actor(),
-            100 + claimed,
-            time_at_ms(5000),
-        );
+        let edit = set_field_edit(0, 2);
+        let written =
+            honest.write(&test_path(), edit, test_actor(), 100 + claimed, time_at_ms(5000));
         let (written, outputs) = written.unwrap();
         honest.committed(&outputs.commit);
         receive_change(&mut node, &written.change.unwrap());
         assert_eq!(current_value(&honest), Some(&json!(2)), "{claimed}");
         assert_eq!(current_value(&node), Some(&json!(2)), "{claimed}");
-        write_and_commit(&mut honest, &test_path(), set_field_edit(0, 1), 6000);
+        set_field(&mut honest, 0, 1, 6000);
     }
 }
 
@@ -415,10 +385,7 @@ fn forged_future_context_does_not_win_forever() {
 fn extra_changes_after_gc_ack_are_not_data_loss() {
     let mut honest = new_replica(1);
     let mut attacker = new_replica(M);
-    receive_change(
-        &mut honest,
-        &write_and_commit(&mut attacker, &test_path(), set_field_edit(0, 1), 1000),
-    );
+    receive_change(&mut honest, &set_field(&mut attacker, 0, 1, 1000));
     let own = *attacker.vector().iter().next().unwrap().0;
     let closing = crate::gc::watermark::ClosedWriter { writer: own, seen: 1, beyond: vec![] };
     let cut = GcProposal {
@@ -430,17 +397,11 @@ fn extra_changes_after_gc_ack_are_not_data_loss() {
     };
     let ack = honest.ack_gc(&cut).unwrap();
     let certificate = GcCertificate { cut, consents: vec![(honest.node_id(), ack)] };
-    receive_change(
-        &mut honest,
-        &write_and_commit(&mut attacker, &test_path(), set_field_edit(0, 2), 2000),
-    );
+    receive_change(&mut honest, &set_field(&mut attacker, 0, 2, 2000));
     assert!(!honest.has_lost_acked_changes(&certificate));
     let mut rolled_back = new_replica(1);
     assert!(rolled_back.has_lost_acked_changes(&certificate));
-    receive_change(
-        &mut rolled_back,
-        &write_and_commit(&mut honest, &test_path(), set_field_edit(1, 1), 3000),
-    );
+    receive_change(&mut rolled_back, &set_field(&mut honest, 1, 1, 3000));
     assert!(rolled_back.has_lost_acked_changes(&certificate));
 }
 
@@ -452,15 +413,8 @@ fn record_with_many_writers_stays_writable() {
     for n in 0..100 {
         let mut outsider = Replica::new(DC, Keypair::from_seed([n + 100; 32]), Limits::default());
         let values = ["removed", "name"].map(|field| (field.parse().unwrap(), json!(n)));
-        receive_change(
-            &mut honest,
-            &write_and_commit(
-                &mut outsider,
-                &at,
-                Edit { set: values.into(), ..Edit::default() },
-                1,
-            ),
-        );
+        let edit = Edit { set: values.into(), ..Edit::default() };
+        receive_change(&mut honest, &write_and_commit(&mut outsider, &at, edit, 1));
     }
     let values = ["removed", "name"].map(|field| (field.parse().unwrap(), json!("by honest")));
     write_and_commit(&mut honest, &at, Edit { set: values.into(), ..Edit::default() }, 2000);
@@ -478,7 +432,7 @@ mod long {
         let fields = || (0..2_000).map(|n| format!("f{n}").parse::<Field>().unwrap());
         let values = |value: &'static str| fields().map(move |field| (field, json!(value)));
         let mut attacker = new_replica(M);
-        let honest = write_and_commit(&mut attacker, &test_path(), set_field_edit(0, 1), 3000);
+        let honest = set_field(&mut attacker, 0, 1, 3000);
         let concurrent: Vec<SignedChange> = (0..40)
             .map(|incarnation| {
                 let writer = Writer { incarnation, ..honest.dot.writer };

@@ -40,6 +40,28 @@ pub(crate) fn set_field_edit(field_index: u8, value: u8) -> Edit {
     Edit { set: [(test_field(field_index), json!(value))].into(), ..Edit::default() }
 }
 
+/// Returns an edit that sets one field to a string.
+pub(crate) fn set_text_edit(field: &str, text: &str) -> Edit {
+    Edit { set: [(field.parse().unwrap(), json!(text))].into(), ..Edit::default() }
+}
+
+/// Writes to the test document, without committing.
+pub(crate) fn write_edit(node: &mut Replica, edit: Edit, wall_ms: u64) -> SignedChange {
+    expect_change(node.write(&test_path(), edit, test_actor(), 1, time_at_ms(wall_ms)))
+}
+
+/// Loads a replica that has seen no GC round.
+pub(crate) fn load_replica(
+    node_index: u8,
+    limits: Limits,
+    changes: impl IntoIterator<Item = SignedChange>,
+    seen: VersionVector,
+    wall_ms: u64,
+) -> Replica {
+    let now = time_at_ms(wall_ms);
+    Replica::load(DC, node_key(node_index), limits, changes, seen, GcWatermark::default(), now)
+}
+
 /// An action of one node.
 #[derive(Debug, Clone)]
 pub(crate) enum Step {
@@ -175,7 +197,7 @@ proptest! {
         let memory = replica_from_changes(changes.clone());
         let bytes = changes.iter().rev().map(|c| SignedChange::decode_trusted(c.bytes()).unwrap());
         let seen = VersionVector::default();
-        let disk = Replica::load(DC, node_key(9), Limits::default(), bytes, seen, GcWatermark::default(), time_at_ms(2_000_000));
+        let disk = load_replica(9, Limits::default(), bytes, seen, 2_000_000);
         prop_assert_eq!(render_state(&memory), render_state(&disk));
     }
 
@@ -219,28 +241,10 @@ fn expect_change(outcome: Result<(EditOutcome, Outputs), WriteError>) -> SignedC
 fn concurrent_write_stays_a_conflict_until_resolved() {
     let mut a = new_replica(0);
     let mut b = new_replica(1);
-    let first = expect_change(a.write(
-        &test_path(),
-        set_field_edit(0, 1),
-        test_actor(),
-        1,
-        time_at_ms(1000),
-    ));
-    let second = expect_change(b.write(
-        &test_path(),
-        set_field_edit(0, 2),
-        test_actor(),
-        1,
-        time_at_ms(2000),
-    ));
+    let first = write_edit(&mut a, set_field_edit(0, 1), 1000);
+    let second = write_edit(&mut b, set_field_edit(0, 2), 2000);
     // Two edits on one side do not supersede the other side's concurrent edit.
-    let third = expect_change(b.write(
-        &test_path(),
-        set_field_edit(0, 3),
-        test_actor(),
-        1,
-        time_at_ms(3000),
-    ));
+    let third = write_edit(&mut b, set_field_edit(0, 3), 3000);
     for change in [second, third] {
         let _ = a.merge(change, false, time_at_ms(3000));
     }
@@ -251,13 +255,7 @@ fn concurrent_write_stays_a_conflict_until_resolved() {
         assert_eq!(conflicts[0].winner.value, Some(json!(3)));
         assert_eq!(conflicts[0].losers[0].value, Some(json!(1)));
     }
-    let settled = expect_change(a.write(
-        &test_path(),
-        set_field_edit(0, 3),
-        test_actor(),
-        1,
-        time_at_ms(4000),
-    ));
+    let settled = write_edit(&mut a, set_field_edit(0, 3), 4000);
     let _ = b.merge(settled, false, time_at_ms(4000));
     assert_eq!((a.conflicts().count(), b.conflicts().count()), (0, 0));
 }
@@ -266,30 +264,18 @@ fn concurrent_write_stays_a_conflict_until_resolved() {
 fn edit_concurrent_with_removal_is_a_conflict() {
     let mut a = new_replica(0);
     let mut b = new_replica(1);
-    let first = expect_change(a.write(
-        &test_path(),
-        set_field_edit(0, 1),
-        test_actor(),
-        1,
-        time_at_ms(1000),
-    ));
+    let first = write_edit(&mut a, set_field_edit(0, 1), 1000);
     let _ = b.merge(first, false, time_at_ms(1000));
-    let edit = expect_change(b.write(
-        &test_path(),
-        set_field_edit(0, 2),
-        test_actor(),
-        1,
-        time_at_ms(2000),
-    ));
+    let edit = write_edit(&mut b, set_field_edit(0, 2), 2000);
     let remove = Edit { remove: true, ..Edit::default() };
-    let removal = expect_change(a.write(&test_path(), remove, test_actor(), 1, time_at_ms(3000)));
+    let removal = write_edit(&mut a, remove, 3000);
     let _ = a.merge(edit, false, time_at_ms(3000));
     let _ = b.merge(removal, false, time_at_ms(3000));
     assert_eq!(render_state(&a), render_state(&b));
     let (_, conflicts) = a.conflicts().next().expect("the edit is not lost in silence");
     assert_eq!(conflicts[0].losers[0].value, Some(json!(2)));
     let unset = Edit { unset: [test_field(0)].into(), ..Edit::default() };
-    let settled = expect_change(b.write(&test_path(), unset, test_actor(), 1, time_at_ms(4000)));
+    let settled = write_edit(&mut b, unset, 4000);
     let _ = a.merge(settled, false, time_at_ms(4000));
     assert_eq!((a.conflicts().count(), b.conflicts().count()), (0, 0));
 }
@@ -297,17 +283,14 @@ fn edit_concurrent_with_removal_is_a_conflict() {
 #[test]
 fn setting_the_shown_value_resolves_a_conflict_with_a_removal() {
     let [mut a, mut b] = [0, 1].map(new_replica);
-    let write = |replica: &mut Replica, edit, ms| {
-        expect_change(replica.write(&test_path(), edit, test_actor(), 1, time_at_ms(ms)))
-    };
-    let first = write(&mut a, set_field_edit(0, 1), 1000);
+    let first = write_edit(&mut a, set_field_edit(0, 1), 1000);
     let _ = b.merge(first, false, time_at_ms(1000));
-    let removal = write(&mut a, Edit { remove: true, ..Edit::default() }, 2000);
-    write(&mut b, set_field_edit(0, 2), 3000);
+    let removal = write_edit(&mut a, Edit { remove: true, ..Edit::default() }, 2000);
+    write_edit(&mut b, set_field_edit(0, 2), 3000);
     let _ = b.merge(removal, false, time_at_ms(3000));
     assert_eq!(b.conflicts().count(), 1);
 
-    write(&mut b, set_field_edit(0, 2), 4000);
+    write_edit(&mut b, set_field_edit(0, 2), 4000);
     assert_eq!(b.conflicts().count(), 0);
 }
 
@@ -325,13 +308,7 @@ fn writes_are_dated_by_the_corrected_clock() {
 fn write_supersedes_future_change_without_clock_drift() {
     let mut fast_clock = new_replica(0);
     let mut right = new_replica(1);
-    let ahead = expect_change(fast_clock.write(
-        &test_path(),
-        set_field_edit(0, 1),
-        test_actor(),
-        1,
-        time_at_ms(900_000_000),
-    ));
+    let ahead = write_edit(&mut fast_clock, set_field_edit(0, 1), 900_000_000);
     let _ = right.merge(ahead, false, time_at_ms(1000));
     let _ =
         right.write(&test_path(), set_field_edit(0, 2), test_actor(), 1, time_at_ms(1000)).unwrap();
@@ -413,15 +390,7 @@ fn history_is_bounded_and_evicted_changes_stay_known() {
     let again = node.merge(changes[0].clone(), true, time_at_ms(100));
     assert!(again.notify.is_empty() && again.send.is_empty());
     let stored = disk.into_values().map(|bytes| SignedChange::verify(bytes).unwrap());
-    let back = Replica::load(
-        DC,
-        node_key(0),
-        limits,
-        stored,
-        seen,
-        GcWatermark::default(),
-        time_at_ms(100),
-    );
+    let back = load_replica(0, limits, stored, seen, 100);
     assert_eq!(render_state(&back), render_state(&node));
 }
 
@@ -472,7 +441,7 @@ fn oversized_merged_document_can_shrink_or_be_removed() {
     };
     let most = DOCUMENT_BYTES_MAX - 1000;
     let _ = a.write(&test_path(), text(0, most), test_actor(), 1, time_at_ms(1)).unwrap();
-    let by_b = expect_change(b.write(&test_path(), text(1, most), test_actor(), 1, time_at_ms(2)));
+    let by_b = write_edit(&mut b, text(1, most), 2);
     let _ = a.merge(by_b, false, time_at_ms(3));
     assert!(a.document(&test_path()).unwrap().live_json_size() > DOCUMENT_BYTES_MAX);
 

@@ -7,8 +7,8 @@ use proptest::prelude::*;
 use serde_json::json;
 
 use super::laws::{
-    DC, arbitrary_steps_with_trials, node_key, render_state, run_steps, set_field_edit, test_actor,
-    test_field, test_path, time_at_ms,
+    DC, arbitrary_steps_with_trials, load_replica, node_key, render_state, run_steps,
+    set_field_edit, set_text_edit, test_actor, test_field, test_path, time_at_ms,
 };
 use crate::*;
 
@@ -46,6 +46,11 @@ fn write_and_commit(
     Ok(written.change.expect("the write says something new"))
 }
 
+/// Like [`write_and_commit`], for a write that must succeed.
+fn write_to(node: &mut Replica, path: &str, edit: Edit) -> SignedChange {
+    write_and_commit(node, &parse_path(path), edit).unwrap()
+}
+
 /// Returns an edit that sets one large and one small field.
 fn large_and_small_edit(n: usize, small_field: u8) -> Edit {
     let large = (test_field(0), json!(format!("{n:0>LARGE$}")));
@@ -74,15 +79,8 @@ fn superseded_value_of_a_live_change_is_evictable() {
         let document = node.document(&parse_path(&format!("logs/{n}"))).unwrap();
         assert_eq!(document.fields().count(), 3, "logs/{n}");
     }
-    let again = Replica::load(
-        DC,
-        node_key(0),
-        node.limits.clone(),
-        node.delta(&VersionVector::default()).0,
-        node.vector().clone(),
-        GcWatermark::default(),
-        time_at_ms(9000),
-    );
+    let (stored, _) = node.delta(&VersionVector::default());
+    let again = load_replica(0, node.limits.clone(), stored, node.vector().clone(), 9000);
     assert_eq!(again.usage().settings, node.usage().settings);
     for (path, document) in node.documents("") {
         let shown = |d: &Document| {
@@ -112,14 +110,10 @@ fn change_omitting_a_live_value_is_rejected() {
 #[test]
 fn omitted_value_is_unknown_in_history() {
     let mut node = small_replica(0);
-    let first = write_and_commit(&mut node, &test_path(), large_and_small_edit(1, 1))
-        .unwrap()
-        .stamp()
-        .to_string();
-    let second = write_and_commit(&mut node, &test_path(), large_and_small_edit(2, 2))
-        .unwrap()
-        .stamp()
-        .to_string();
+    let first =
+        write_to(&mut node, test_path().as_str(), large_and_small_edit(1, 1)).stamp().to_string();
+    let second =
+        write_to(&mut node, test_path().as_str(), large_and_small_edit(2, 2)).stamp().to_string();
     let forgotten = |node: &Replica, stamp: &str| {
         node.document(&test_path()).unwrap().forgotten_as_of(stamp).cloned()
     };
@@ -140,10 +134,8 @@ fn omitted_value_is_unknown_in_history() {
 fn fill_until_rejected(node: &mut Replica) -> (usize, WriteError) {
     (0..1000)
         .find_map(|n| {
-            Some((
-                n,
-                write_and_commit(node, &parse_path(&format!("logs/{n}")), large_edit(n)).err()?,
-            ))
+            let path = parse_path(&format!("logs/{n}"));
+            Some((n, write_and_commit(node, &path, large_edit(n)).err()?))
         })
         .expect("a store is full at some time")
 }
@@ -156,7 +148,7 @@ fn removed_documents_free_their_space() {
         let (documents, _) = fill_until_rejected(&mut node);
         assert!(documents > 100, "round {round}: only {documents} fit");
         for n in 0..documents {
-            write_and_commit(&mut node, &parse_path(&format!("logs/{n}")), removal_edit()).unwrap();
+            write_to(&mut node, &format!("logs/{n}"), removal_edit());
         }
         assert_eq!(node.usage().settings.live, 0);
     }
@@ -169,8 +161,7 @@ fn removed_documents_free_their_space() {
 fn superseded_changes_free_their_space() {
     let mut node = small_replica(0);
     for n in 0..300 {
-        write_and_commit(&mut node, &parse_path(&format!("logs/{}", n % 4)), large_edit(n))
-            .unwrap();
+        write_to(&mut node, &format!("logs/{}", n % 4), large_edit(n));
     }
     let usage = node.usage();
     assert!(usage.settings.live < 40_000 && usage.settings.total() <= 1_000_000, "{usage:?}");
@@ -244,9 +235,7 @@ fn flooding_writer_is_rejected_at_three_times_quota() {
     let mut flood = Replica::new(DC, node_key(2), limits);
     let mut taken = 0;
     for n in 0..500 {
-        let change =
-            write_and_commit(&mut flood, &parse_path(&format!("flood/{n}")), large_edit(n))
-                .unwrap();
+        let change = write_to(&mut flood, &format!("flood/{n}"), large_edit(n));
         let outputs = node.merge(change, false, time_at_ms(2000));
         taken += usize::from(!outputs.untaken);
         node.committed(&outputs.commit);
@@ -255,7 +244,7 @@ fn flooding_writer_is_rejected_at_three_times_quota() {
     assert_eq!(node.largest_writer().map(|(node, _)| node), Some(node_key(2).node_id()));
     let record = parse_path(&format!("@member/{}", honest.node_id()));
     write_and_commit(&mut node, &record, set_field_edit(0, 1)).unwrap();
-    let change = write_and_commit(&mut honest, &parse_path("logs/1"), large_edit(1)).unwrap();
+    let change = write_to(&mut honest, "logs/1", large_edit(1));
     assert!(!node.merge(change, false, time_at_ms(2000)).untaken, "all others write as before");
 }
 
@@ -272,12 +261,7 @@ fn distributed_flood_stops_at_ceiling_and_can_be_cleared() {
     for n in 2..20 {
         let mut guest = small_replica(n);
         for part in 0..50 {
-            let change = write_and_commit(
-                &mut guest,
-                &parse_path(&format!("flood/{n}/{part}")),
-                large_edit(part),
-            )
-            .unwrap();
+            let change = write_to(&mut guest, &format!("flood/{n}/{part}"), large_edit(part));
             for node in [&mut node, &mut honest] {
                 let outputs = node.merge(change.clone(), false, time_at_ms(2000));
                 node.committed(&outputs.commit);
@@ -299,14 +283,12 @@ fn flooded_records_leave_space_for_settings_and_members() {
     let mut node = small_replica(0);
     let mut flood = Replica::new(DC, node_key(2), Limits::default());
     for n in 0..200 {
-        let change =
-            write_and_commit(&mut flood, &parse_path(&format!("@junk/{n}")), large_edit(n))
-                .unwrap();
+        let change = write_to(&mut flood, &format!("@junk/{n}"), large_edit(n));
         let outputs = node.merge(change, false, time_at_ms(2000));
         node.committed(&outputs.commit);
     }
-    write_and_commit(&mut node, &parse_path("logs/1"), large_edit(1)).unwrap();
-    write_and_commit(&mut node, &parse_path("@member/new"), set_field_edit(0, 1)).unwrap();
+    write_to(&mut node, "logs/1", large_edit(1));
+    write_to(&mut node, "@member/new", set_field_edit(0, 1));
 }
 
 #[test]
@@ -314,11 +296,7 @@ fn oldest_history_is_evicted_first() {
     let mut node = small_replica(0);
     // Each document stays below the per-document history limit, so only the quota causes eviction.
     let dots: Vec<Dot> = (0..150)
-        .map(|n| {
-            write_and_commit(&mut node, &parse_path(&format!("logs/{}", n % 6)), large_edit(n))
-                .unwrap()
-                .dot
-        })
+        .map(|n| write_to(&mut node, &format!("logs/{}", n % 6), large_edit(n)).dot)
         .collect();
     let kept: Vec<bool> = dots.iter().map(|dot| node.change(dot).is_some()).collect();
     let first = kept.iter().position(|kept| *kept).unwrap();
@@ -340,42 +318,33 @@ fn full_store_accepts_deletes_and_repairs() {
     let left = node.usage().limit - node.usage().settings.live;
     let last =
         Edit { set: [(test_field(0), json!("x".repeat(left - 300)))].into(), ..Edit::default() };
-    write_and_commit(&mut node, &parse_path("last"), last).unwrap();
-    assert!(matches!(
-        write_and_commit(&mut node, &parse_path("new"), large_edit(0)),
-        Err(WriteError::Full(_))
-    ));
-    assert!(matches!(
-        write_and_commit(&mut node, &parse_path("logs/3"), flag("more and more")),
-        Err(WriteError::Full(_))
-    ));
+    write_to(&mut node, "last", last);
+    for (path, edit) in [("new", large_edit(0)), ("logs/3", flag("more and more"))] {
+        let refused = write_and_commit(&mut node, &parse_path(path), edit);
+        assert!(matches!(refused, Err(WriteError::Full(_))));
+    }
     // Create a conflict.
     let outputs = node.merge(theirs, false, time_at_ms(9000));
     node.committed(&outputs.commit);
     write_and_commit(&mut node, &flags, flag("settled, in more words than before")).unwrap();
     assert_eq!(node.conflicts().count(), 0);
     write_and_commit(&mut node, &flags, flag("no longer than before")).unwrap();
-    write_and_commit(&mut node, &parse_path("logs/1"), large_edit(9999)).unwrap();
-    write_and_commit(
-        &mut node,
-        &parse_path("logs/2"),
-        Edit { unset: [test_field(0)].into(), ..Edit::default() },
-    )
-    .unwrap();
-    write_and_commit(&mut node, &parse_path("logs/3"), removal_edit()).unwrap();
+    write_to(&mut node, "logs/1", large_edit(9999));
+    write_to(&mut node, "logs/2", Edit { unset: [test_field(0)].into(), ..Edit::default() });
+    write_to(&mut node, "logs/3", removal_edit());
     let filling = node.usage().limit - node.usage().settings.live;
     let last =
         Edit { set: [(test_field(0), json!("x".repeat(filling - 300)))].into(), ..Edit::default() };
-    write_and_commit(&mut node, &parse_path("last-2"), last).unwrap();
+    write_to(&mut node, "last-2", last);
     let again = write_and_commit(&mut node, &parse_path("logs/3"), large_edit(1));
     assert!(
         matches!(again, Err(WriteError::Full(_))),
         "what was removed is no conflict: {again:?}"
     );
-    write_and_commit(&mut node, &parse_path("last-2"), removal_edit()).unwrap();
-    write_and_commit(&mut node, &parse_path("new"), large_edit(0)).unwrap();
+    write_to(&mut node, "last-2", removal_edit());
+    write_to(&mut node, "new", large_edit(0));
     for n in 4..documents {
-        write_and_commit(&mut node, &parse_path(&format!("logs/{n}")), removal_edit()).unwrap();
+        write_to(&mut node, &format!("logs/{n}"), removal_edit());
     }
 }
 
@@ -383,29 +352,24 @@ fn full_store_accepts_deletes_and_repairs() {
 fn system_records_have_their_own_quota() {
     let mut node = small_replica(0);
     fill_until_rejected(&mut node);
-    let say = |field: &str, value: &str| Edit {
-        set: [(field.parse().unwrap(), json!(value))].into(),
-        ..Edit::default()
-    };
     for n in 0..60 {
-        write_and_commit(&mut node, &parse_path(&format!("@member/{n}")), say("name", "n"))
-            .unwrap();
+        write_to(&mut node, &format!("@member/{n}"), set_text_edit("name", "n"));
     }
     // The history of system records is evicted within their own quota, and does not affect the
     // settings.
     for n in 0..1000 {
-        write_and_commit(
-            &mut node,
-            &parse_path(&format!("@member/{}", n % 60)),
-            say("name", &format!("{n}")),
-        )
-        .unwrap();
+        write_to(&mut node, &format!("@member/{}", n % 60), set_text_edit("name", &format!("{n}")));
     }
     let usage = node.usage();
     assert!(usage.records.total() <= 50_000 && usage.settings.total() <= 1_000_000, "{usage:?}");
     // A member can be removed even when the quota for system records is exhausted.
     let refused = (60..1000).find_map(|n| {
-        write_and_commit(&mut node, &parse_path(&format!("@invite/{n}")), say("name", "n")).err()
+        write_and_commit(
+            &mut node,
+            &parse_path(&format!("@invite/{n}")),
+            set_text_edit("name", "n"),
+        )
+        .err()
     });
     let message = refused.expect("there is a bound").to_string();
     assert!(
@@ -413,12 +377,7 @@ fn system_records_have_their_own_quota() {
         "{message}"
     );
     for n in 0..60 {
-        write_and_commit(
-            &mut node,
-            &parse_path(&format!("@member/{n}")),
-            say("removed", "by root"),
-        )
-        .unwrap();
+        write_to(&mut node, &format!("@member/{n}"), set_text_edit("removed", "by root"));
     }
 }
 
@@ -426,10 +385,10 @@ fn system_records_have_their_own_quota() {
 fn quota_error_lists_the_largest_prefixes() {
     let mut node = small_replica(0);
     for n in 0..20 {
-        write_and_commit(&mut node, &parse_path(&format!("users/{n}")), large_edit(n)).unwrap();
+        write_to(&mut node, &format!("users/{n}"), large_edit(n));
     }
-    write_and_commit(&mut node, &parse_path("users/7"), large_edit(100)).unwrap();
-    write_and_commit(&mut node, &parse_path("alone"), large_edit(0)).unwrap();
+    write_to(&mut node, "users/7", large_edit(100));
+    write_to(&mut node, "alone", large_edit(0));
     let (documents, refused) = fill_until_rejected(&mut node);
     let WriteError::Full(full) = &refused else { panic!("{refused}") };
     let names: Vec<_> = full.largest.iter().map(|h| (&*h.prefix, h.documents)).collect();
@@ -462,7 +421,7 @@ fn compact_evicts_only_settings_history() {
     let mut node = small_replica(0);
     for n in 0..50 {
         write_and_commit(&mut node, &test_path(), large_edit(n)).unwrap();
-        write_and_commit(&mut node, &parse_path("@access/a"), large_edit(n)).unwrap();
+        write_to(&mut node, "@access/a", large_edit(n));
     }
     let before = (render_state(&node), node.usage());
     let outputs = node.compact();
@@ -586,9 +545,7 @@ fn remote_changes_are_accepted_over_quota() {
     let mut other = Replica::new(DC, node_key(1), Limits::default());
     fill_until_rejected(&mut node);
     for n in 0..50 {
-        let theirs =
-            write_and_commit(&mut other, &parse_path(&format!("other/{n}")), large_edit(n))
-                .unwrap();
+        let theirs = write_to(&mut other, &format!("other/{n}"), large_edit(n));
         let outputs = node.merge(theirs, false, Now { mono: Duration::ZERO, wall_ms: 9000 });
         node.committed(&outputs.commit);
     }
@@ -596,8 +553,8 @@ fn remote_changes_are_accepted_over_quota() {
     assert!(node.usage().nearly_full_warning(false).is_some());
     assert_eq!(node.documents("other").count(), 50);
     for n in 0..50 {
-        write_and_commit(&mut node, &parse_path(&format!("other/{n}")), removal_edit()).unwrap();
+        write_to(&mut node, &format!("other/{n}"), removal_edit());
     }
-    write_and_commit(&mut node, &parse_path("logs/0"), removal_edit()).unwrap();
-    write_and_commit(&mut node, &parse_path("other/0"), large_edit(0)).unwrap();
+    write_to(&mut node, "logs/0", removal_edit());
+    write_to(&mut node, "other/0", large_edit(0));
 }
