@@ -76,15 +76,9 @@ impl BlackHoleDetector {
         if self.unacked != unacked {
             // A new unacknowledged period has begun. The peer acknowledged the previous data, so
             // count it as active up to now.
-            let audible = now.saturating_sub(current.since).min(PEER_ACTIVE_FOR);
-            *self = Self {
-                unacked,
-                last_poll: now,
-                received,
-                received_at: Some(now),
-                active_time: audible,
-            };
-            return audible > timeout;
+            let active_time = now.saturating_sub(current.since).min(PEER_ACTIVE_FOR);
+            *self = Self { unacked, last_poll: now, received, received_at: Some(now), active_time };
+            return active_time > timeout;
         }
         let step = now.saturating_sub(self.last_poll);
         if received != self.received {

@@ -77,9 +77,8 @@ impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::V4(address) => write!(f, "{address}"),
-            Self::V6([a, b, c, d, e, g, h, i]) => {
-                let first = u64::from_be_bytes([*a, *b, *c, *d, *e, *g, *h, *i]);
-                write!(f, "{}", Ipv6Addr::from(u128::from(first) << 64))
+            Self::V6(prefix) => {
+                write!(f, "{}", Ipv6Addr::from(u128::from(u64::from_be_bytes(*prefix)) << 64))
             }
         }
     }
@@ -99,26 +98,28 @@ impl From<IpAddr> for Source {
 /// The token buckets of one source.
 #[derive(Debug, Clone, Copy)]
 struct SourceBuckets {
-    all: TokenBucket,
+    /// Limits all of the source's handshakes.
+    general: TokenBucket,
+    /// Has a token only while the source has rarely connected.
     first: TokenBucket,
 }
 
 impl SourceBuckets {
     fn full(now: Duration) -> Self {
         Self {
-            all: TokenBucket::full(PER_SOURCE, now),
+            general: TokenBucket::full(PER_SOURCE, now),
             first: TokenBucket::full(FIRST_PER_SOURCE, now),
         }
     }
 
     fn refill(&mut self, now: Duration) {
-        self.all.refill(PER_SOURCE, now);
+        self.general.refill(PER_SOURCE, now);
         self.first.refill(FIRST_PER_SOURCE, now);
     }
 
     /// Returns the sum of the two buckets' fill ratios.
     fn fill_ratio(&self) -> f64 {
-        self.all.fill_ratio(PER_SOURCE) + self.first.fill_ratio(FIRST_PER_SOURCE)
+        self.general.fill_ratio(PER_SOURCE) + self.first.fill_ratio(FIRST_PER_SOURCE)
     }
 }
 
@@ -127,8 +128,11 @@ impl SourceBuckets {
 #[derive(Debug)]
 pub struct HandshakeLimiter {
     sources: BTreeMap<Source, SourceBuckets>,
+    /// The global bucket that any source can use.
     general: TokenBucket,
+    /// The reserve for sources that have rarely connected.
     first: TokenBucket,
+    /// The reserve for members' addresses.
     members: TokenBucket,
     open_general: OpenConnections,
     open_members: OpenConnections,
@@ -138,7 +142,7 @@ pub struct HandshakeLimiter {
 #[derive(Debug, Default)]
 struct OpenConnections {
     /// Total number of open connections. Always equals the sum of the per-network counts.
-    all: usize,
+    total: usize,
     by_network: BTreeMap<Source, usize>,
 }
 
@@ -146,20 +150,20 @@ impl OpenConnections {
     /// Whether `source` may open another connection, given that at most `limit` can be open in
     /// total.
     fn has_capacity(&self, source: Source, limit: usize) -> bool {
-        let own = self.by_network.get(&source.network()).copied().unwrap_or(0);
-        self.all < limit && (self.all < OPEN_CROWDED || own < OPEN_EACH_MAX)
+        let count = self.by_network.get(&source.network()).copied().unwrap_or(0);
+        self.total < limit && (self.total < OPEN_CROWDED || count < OPEN_EACH_MAX)
     }
 
     fn add_connection(&mut self, source: Source) {
-        self.all += 1;
+        self.total += 1;
         *self.by_network.entry(source.network()).or_default() += 1;
     }
 
     fn remove_connection(&mut self, source: Source) {
-        if let Some(own) = self.by_network.get_mut(&source.network()) {
-            self.all -= 1;
-            *own -= 1;
-            if *own == 0 {
+        if let Some(count) = self.by_network.get_mut(&source.network()) {
+            self.total -= 1;
+            *count -= 1;
+            if *count == 0 {
                 self.by_network.remove(&source.network());
             }
         }
@@ -170,7 +174,7 @@ impl OpenConnections {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PreauthPool {
     /// Connections from any source.
-    Strangers,
+    General,
     /// Connections from members' addresses.
     Members,
 }
@@ -178,13 +182,11 @@ pub enum PreauthPool {
 impl HandshakeLimiter {
     /// Creates a limiter with full buckets.
     pub fn new(now: Duration) -> Self {
-        let full = TokenBucket::full(IN_ALL, now);
-        let first = TokenBucket::full(FIRST_IN_ALL, now);
         Self {
             sources: BTreeMap::new(),
-            general: full,
-            first,
-            members: full,
+            general: TokenBucket::full(IN_ALL, now),
+            first: TokenBucket::full(FIRST_IN_ALL, now),
+            members: TokenBucket::full(IN_ALL, now),
             open_general: OpenConnections::default(),
             open_members: OpenConnections::default(),
         }
@@ -205,32 +207,32 @@ impl HandshakeLimiter {
         if !self.sources.contains_key(&source) && self.sources.len() >= SOURCES_MAX {
             self.evict_idle_sources(now);
         }
-        let own = self.sources.entry(source).or_insert(SourceBuckets::full(now));
-        own.refill(now);
-        if !own.all.has_one() {
+        let buckets = self.sources.entry(source).or_insert(SourceBuckets::full(now));
+        buckets.refill(now);
+        if !buckets.general.has_one() {
             return None;
         }
 
         let (shared, pool) = if self.general.has_one()
             && self.open_general.has_capacity(source, OPEN_MAX - OPEN_FOR_FIRST)
         {
-            (&mut self.general, PreauthPool::Strangers)
+            (&mut self.general, PreauthPool::General)
         } else if self.members.has_one()
             && self.open_members.has_capacity(source, OPEN_OF_MEMBERS_MAX)
             && is_member_address()
         {
             (&mut self.members, PreauthPool::Members)
         } else if self.first.has_one()
-            && own.first.has_one()
+            && buckets.first.has_one()
             && self.open_general.has_capacity(source, OPEN_MAX)
         {
-            (&mut self.first, PreauthPool::Strangers)
+            (&mut self.first, PreauthPool::General)
         } else {
             return None;
         };
         shared.take();
-        own.all.take();
-        own.first.take_at_most_one();
+        buckets.general.take();
+        buckets.first.take_at_most_one();
         self.open_connections_mut(pool).add_connection(source);
         Some(pool)
     }
@@ -242,7 +244,7 @@ impl HandshakeLimiter {
 
     fn open_connections_mut(&mut self, pool: PreauthPool) -> &mut OpenConnections {
         match pool {
-            PreauthPool::Strangers => &mut self.open_general,
+            PreauthPool::General => &mut self.open_general,
             PreauthPool::Members => &mut self.open_members,
         }
     }
@@ -252,19 +254,20 @@ impl HandshakeLimiter {
     /// connections are open. A peer that spoofs another host's address can therefore use up at most
     /// half of that host's burst.
     pub fn needs_address_validation(&self, source: Source) -> bool {
-        let own = self.sources.get(&source);
+        let buckets = self.sources.get(&source);
         self.general.fill_ratio(IN_ALL) < 0.5
-            || own.is_some_and(|own| own.all.fill_ratio(PER_SOURCE) < 0.5)
-            || self.open_general.all + self.open_members.all >= OPEN_MAX / 4
+            || buckets.is_some_and(|buckets| buckets.general.fill_ratio(PER_SOURCE) < 0.5)
+            || self.open_general.total + self.open_members.total >= OPEN_MAX / 4
     }
 
     /// Evicts the half of the sources that have the fullest buckets.
     fn evict_idle_sources(&mut self, now: Duration) {
-        self.sources.values_mut().for_each(|own| own.refill(now));
-        let mut left: Vec<f64> = self.sources.values().map(SourceBuckets::fill_ratio).collect();
-        left.sort_by(f64::total_cmp);
-        let median = left[left.len() / 2];
-        self.sources.retain(|_, own| own.fill_ratio() < median);
+        self.sources.values_mut().for_each(|buckets| buckets.refill(now));
+        let mut fill_ratios: Vec<f64> =
+            self.sources.values().map(SourceBuckets::fill_ratio).collect();
+        fill_ratios.sort_by(f64::total_cmp);
+        let median = fill_ratios[fill_ratios.len() / 2];
+        self.sources.retain(|_, buckets| buckets.fill_ratio() < median);
     }
 }
 
@@ -308,15 +311,15 @@ impl PreauthSlots {
     pub fn take(&mut self, source: Source) -> Option<AcquiredSlot> {
         let mut instead_of = None;
         if self.occupied.len() >= self.limit {
-            let own = self.of_source.get(&source).copied().unwrap_or(0);
-            let most = self.of_source.values().copied().max()?;
-            if most <= own {
+            let held_by_source = self.of_source.get(&source).copied().unwrap_or(0);
+            let held_max = self.of_source.values().copied().max()?;
+            if held_max <= held_by_source {
                 return None;
             }
-            let mut theirs =
-                self.occupied.iter().filter(|(_, source)| self.of_source[*source] == most);
-            instead_of = theirs.next().map(|(slot_id, _)| *slot_id);
-            self.leave(instead_of?);
+            let (&oldest, _) =
+                self.occupied.iter().find(|(_, holder)| self.of_source[*holder] == held_max)?;
+            self.leave(oldest);
+            instead_of = Some(oldest);
         }
         let slot_id = self.next;
         self.next += 1;
@@ -381,7 +384,7 @@ mod tests {
         let of_many = (0..2_000).filter(|n| begin(10 + n % 320, false).is_some()).count();
         assert_eq!(of_one + of_two + of_many, OPEN_MAX);
         assert_eq!(begin(5_000, true), Some(PreauthPool::Members));
-        handshakes.end(source(1), PreauthPool::Strangers);
+        handshakes.end(source(1), PreauthPool::General);
         assert!(handshakes.begin(source(5_001), || false, millis(0)).is_some());
         assert!(handshakes.begin(source(5_002), || false, millis(0)).is_none());
     }
@@ -409,8 +412,8 @@ mod tests {
             (0..300).filter(|n| handshakes.begin(host(1, *n), || false, millis(0)).is_some());
         assert_eq!(of_one.count(), OPEN_CROWDED);
         assert!(handshakes.begin(host(2, 0), || false, millis(0)).is_some());
-        handshakes.end(host(1, 9), PreauthPool::Strangers);
-        assert_eq!(handshakes.open_general.all, OPEN_CROWDED);
+        handshakes.end(host(1, 9), PreauthPool::General);
+        assert_eq!(handshakes.open_general.total, OPEN_CROWDED);
     }
 
     #[test]
@@ -427,7 +430,7 @@ mod tests {
         for (source, pool) in held {
             handshakes.end(source, pool);
         }
-        assert_eq!(handshakes.open_general.all, 1);
+        assert_eq!(handshakes.open_general.total, 1);
         assert_eq!(handshakes.open_general.by_network.len(), 1);
     }
 

@@ -68,16 +68,16 @@ pub const MESSAGE_BYTES_MAX: usize = 512;
 /// rejected entirely, and most peers need no proof.
 pub fn encode_proof(changes: &[SignedChange]) -> Vec<ByteBuf> {
     let mut budget = PROOF_BYTES_MAX;
-    let mut shown = Vec::new();
+    let mut proof = Vec::new();
     for change in changes.iter().rev() {
         let bytes = change.bytes();
         if bytes.len() <= budget {
             budget -= bytes.len();
-            shown.push(ByteBuf::from(bytes.to_vec()));
+            proof.push(ByteBuf::from(bytes.to_vec()));
         }
     }
-    shown.reverse();
-    shown
+    proof.reverse();
+    proof
 }
 
 /// The first message from each side of a connection between members. The sender's ID is not
@@ -160,10 +160,7 @@ impl Hello {
         codec::encode(self)
     }
 
-    /// Decodes a hello.
-    ///
-    /// # Errors
-    /// [`DecodeError`] if the input is malformed or a field exceeds its limit.
+    /// Decodes a hello. Fails if a field exceeds its limit.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let hello: Self = codec::decode(bytes, HELLO_BYTES_MAX)?;
         hello.check_field_lengths()?;
@@ -172,7 +169,7 @@ impl Hello {
 
     fn check_field_lengths(&self) -> Result<(), DecodeError> {
         check_len(self.name.len(), NAME_BYTES_MAX)?;
-        check_len(self.machine.as_ref().map_or(0, |m| m.len()), MACHINE_BYTES_MAX)?;
+        check_len(self.machine.as_ref().map_or(0, |machine| machine.len()), MACHINE_BYTES_MAX)?;
         check_len(self.addresses.len(), ADDRESSES_MAX)?;
         check_len(self.digest.as_ref().map_or(0, String::len), DIGEST_BYTES_MAX)?;
         check_len(self.version.as_ref().map_or(0, String::len), VERSION_BYTES_MAX)
@@ -197,19 +194,17 @@ impl HelloResponse {
         codec::encode(self)
     }
 
-    /// Decodes a response, truncating an overlong refusal message.
-    ///
-    /// # Errors
-    /// [`DecodeError`] if the input is malformed or a field exceeds its limit.
+    /// Decodes a response. Truncates an overlong refusal message, and fails if any other field
+    /// exceeds its limit.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut answer: Self = codec::decode(bytes, HELLO_BYTES_MAX)?;
-        match &mut answer {
+        let mut response: Self = codec::decode(bytes, HELLO_BYTES_MAX)?;
+        match &mut response {
             Self::Hello(hello) => hello.check_field_lengths()?,
             Self::Refusal(refusal) => {
                 refusal.message.truncate(truncate_message(&refusal.message).len())
             }
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
@@ -247,23 +242,25 @@ impl fmt::Display for Refusal {
     }
 }
 
+/// Declares an enum of `u32` wire codes, each with its number and its `Display` text. An unknown
+/// number decodes as `Other`, so that a newer peer can add codes.
 macro_rules! codes {
     (
-        $(#[$doc:meta])* $name:ident: $number:ty, $unknown:literal;
-        $($(#[$entry_doc:meta])* $entry:ident = $value:literal, $words:literal;)*
+        $(#[$doc:meta])* $name:ident;
+        $($(#[$entry_doc:meta])* $entry:ident = $value:literal, $text:literal;)*
     ) => {
         $(#[$doc])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(from = "u64", into = "u64")]
         pub enum $name {
             $($(#[$entry_doc])* $entry,)*
-            #[doc = $unknown]
-            Other($number),
+            /// The code is unknown to this version of peerage.
+            Other(u32),
         }
 
         impl $name {
             /// Returns the wire value.
-            pub const fn number(self) -> $number {
+            pub const fn number(self) -> u32 {
                 match self {
                     $(Self::$entry => $value,)*
                     Self::Other(number) => number,
@@ -275,7 +272,7 @@ macro_rules! codes {
             fn from(number: u64) -> Self {
                 match number {
                     $($value => Self::$entry,)*
-                    other => Self::Other(<$number>::try_from(other).unwrap_or(<$number>::MAX)),
+                    other => Self::Other(u32::try_from(other).unwrap_or(u32::MAX)),
                 }
             }
         }
@@ -289,7 +286,7 @@ macro_rules! codes {
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 match self {
-                    $(Self::$entry => f.write_str($words),)*
+                    $(Self::$entry => f.write_str($text),)*
                     Self::Other(number) => write!(f, "for an unknown reason (code {number})"),
                 }
             }
@@ -299,7 +296,7 @@ macro_rules! codes {
 
 codes! {
     /// The cause of a [`Refusal`].
-    RefusalCode: u32, "The cause is unknown to this version of peerage.";
+    RefusalCode;
     /// The peer belongs to another cluster.
     WrongDataCenter = 1, "a member of another cluster";
     /// The peer does not know this node.
@@ -322,7 +319,7 @@ codes! {
 
 codes! {
     /// Why a connection was closed.
-    CloseCode: u32, "The reason is unknown to this version of peerage.";
+    CloseCode;
     /// No reason was given. QUIC uses this code when the agent drops its last handle to a
     /// connection, such as an abandoned dial. It implies nothing about the node.
     Dropped = 0, "connection abandoned";
@@ -352,7 +349,7 @@ codes! {
 
 codes! {
     /// Why a stream was reset or stopped while its connection stays open.
-    StreamCode: u32, "The reason is unknown to this version of peerage.";
+    StreamCode;
     /// The node does not know the stream kind, or does not serve it.
     UnknownKind = 1, "the request type is not supported";
     /// A message or frame exceeds its size limit.
@@ -457,7 +454,6 @@ impl StreamKind {
             Self::Push | Self::Sync | Self::Cut | Self::Guests => sync::FRAME_BYTES_MAX,
             Self::Detour => RELAY_BYTES_MAX,
             Self::Trial | Self::InviteUses | Self::Call => 4 * 1024,
-
             Self::Clock => 256,
         }
     }
@@ -478,9 +474,6 @@ impl ClockReading {
     }
 
     /// Decodes a reading.
-    ///
-    /// # Errors
-    /// [`DecodeError`] if the input is malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(bytes, StreamKind::Clock.frame_bytes_max())
     }
@@ -492,11 +485,7 @@ fn check_len(found: usize, bound: usize) -> Result<(), DecodeError> {
 
 /// Truncates a message to [`MESSAGE_BYTES_MAX`] at a character boundary.
 pub fn truncate_message(message: &str) -> &str {
-    let mut end = message.len().min(MESSAGE_BYTES_MAX);
-    while !message.is_char_boundary(end) {
-        end -= 1;
-    }
-    &message[..end]
+    &message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)]
 }
 
 #[cfg(test)]
@@ -613,9 +602,8 @@ mod tests {
         assert_eq!((hello.digest, hello.version), (None, None));
     }
 
-    #[test]
-    fn oversized_fields_are_rejected_or_truncated() {
-        let mut hello = Hello {
+    fn minimal_hello() -> Hello {
+        Hello {
             wire_version: 1,
             datacenter: DataCenterId([1; 16]),
             name: String::new(),
@@ -626,29 +614,28 @@ mod tests {
             supersedes: None,
             carries: false,
             instance: None,
-            machine: Some(ByteBuf::from(vec![0; MACHINE_BYTES_MAX + 1])),
+            machine: None,
             only_looks: false,
             beside: None,
             word: None,
             digest: None,
             version: None,
-        };
-        assert!(matches!(Hello::decode(&hello.encode()), Err(DecodeError::TooLong { .. })));
-        hello.machine = None;
-        hello.name = "n".repeat(NAME_BYTES_MAX + 1);
-        assert!(matches!(Hello::decode(&hello.encode()), Err(DecodeError::TooLong { .. })));
-        hello.name.clear();
-        hello.addresses = vec!["127.0.0.1:1".parse().unwrap(); ADDRESSES_MAX + 1];
-        assert!(matches!(Hello::decode(&hello.encode()), Err(DecodeError::TooLong { .. })));
-        hello.addresses.clear();
-        hello.digest = Some("0".repeat(DIGEST_BYTES_MAX + 1));
-        assert!(matches!(Hello::decode(&hello.encode()), Err(DecodeError::TooLong { .. })));
-        hello.digest = None;
-        hello.version = Some("1".repeat(VERSION_BYTES_MAX + 1));
-        assert!(matches!(Hello::decode(&hello.encode()), Err(DecodeError::TooLong { .. })));
-        hello.version = None;
-        hello.proof = vec![ByteBuf::from(vec![0; HELLO_BYTES_MAX])];
-        assert!(matches!(Hello::decode(&hello.encode()), Err(DecodeError::TooLong { .. })));
+        }
+    }
+
+    #[test]
+    fn oversized_fields_are_rejected_or_truncated() {
+        let addresses = vec!["127.0.0.1:1".parse().unwrap(); ADDRESSES_MAX + 1];
+        for hello in [
+            Hello { machine: Some(vec![0; MACHINE_BYTES_MAX + 1].into()), ..minimal_hello() },
+            Hello { name: "n".repeat(NAME_BYTES_MAX + 1), ..minimal_hello() },
+            Hello { addresses, ..minimal_hello() },
+            Hello { digest: Some("0".repeat(DIGEST_BYTES_MAX + 1)), ..minimal_hello() },
+            Hello { version: Some("1".repeat(VERSION_BYTES_MAX + 1)), ..minimal_hello() },
+            Hello { proof: vec![vec![0; HELLO_BYTES_MAX].into()], ..minimal_hello() },
+        ] {
+            assert!(matches!(Hello::decode(&hello.encode()), Err(DecodeError::TooLong { .. })));
+        }
         // 'é' has two bytes, so the bound falls inside a character.
         let long = Refusal::new(RefusalCode::Removed, format!("x{}", "é".repeat(400)));
         assert_eq!(long.message.len(), MESSAGE_BYTES_MAX - 1);
@@ -658,7 +645,8 @@ mod tests {
     /// hellos exceed the size limit.
     #[test]
     fn hello_fits_despite_oversized_proof_changes() {
-        let mut replica = Replica::new(DataCenterId([1; 16]), key(1), Limits::default());
+        let key = Keypair::from_seed([1; 32]);
+        let mut replica = Replica::new(DataCenterId([1; 16]), key, Limits::default());
         let mut write = |path: &str, length: usize| {
             let set = [("x".parse().unwrap(), "x".repeat(length).into())].into();
             let actor = Actor { who: "root".into(), via: "test".into() };
@@ -709,10 +697,6 @@ mod tests {
         };
         let answer = HelloResponse::Refusal(refusal);
         assert_eq!(HelloResponse::decode(&answer.encode()).unwrap(), answer);
-    }
-
-    fn key(n: u8) -> Keypair {
-        Keypair::from_seed([n; 32])
     }
 
     #[test]

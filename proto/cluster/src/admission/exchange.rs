@@ -94,6 +94,7 @@ pub struct InviteUsageResponse {
 /// omitted, because an invitation that has admitted more is either used up or unlimited.
 pub const LISTED_MAX: usize = 64;
 
+/// Implements `encode` and `decode`, given the maximum encoded size in bytes.
 macro_rules! frame {
     ($name:ty, $bound:expr) => {
         impl $name {
@@ -103,9 +104,6 @@ macro_rules! frame {
             }
 
             /// Decodes a frame.
-            ///
-            /// # Errors
-            /// [`DecodeError`] if the input is invalid. Arbitrary bytes are safe.
             pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
                 codec::decode(bytes, $bound)
             }

@@ -1,4 +1,5 @@
 //! Reasons for rejecting a join, each with a machine-readable code and a hint for the operator.
+use std::collections::BTreeSet;
 
 use peerage_types::address::Address;
 use peerage_types::skew::ClockOffset;
@@ -359,32 +360,33 @@ impl Refusal {
                  new Join Information"
                     .into()
             }
-            Self::Unreachable { member, addresses, .. } => {
-                let mut names: Vec<_> = addresses.iter().map(String::as_str).collect();
-                names.retain(|address| matches!(address.parse(), Ok(Address::Name { .. })));
-                let resolve = match names.is_empty() {
-                    true => String::new(),
-                    false => format!(
-                        "check that {member} can resolve this host's name (DNS, or its \
-                         /etc/hosts): {}; ",
-                        names.join(", ")
-                    ),
-                };
-                let ports: std::collections::BTreeSet<_> = addresses
-                    .iter()
-                    .filter_map(|a| a.rsplit_once(':').map(|(_, port)| port))
-                    .collect();
-                let ports = ports.into_iter().collect::<Vec<_>>().join(", ");
-                format!(
-                    "{resolve}open UDP port {ports} on this host (nft add rule inet filter input \
-                     udp dport {{ {ports} }} accept), or set its reachable address with \
-                     --advertise ADDR:PORT; then join again"
-                )
-            }
+            Self::Unreachable { member, addresses, .. } => unreachable_hint(member, addresses),
             Self::Busy(_) => "paste the same string again".into(),
             Self::Other(fallback) => fallback.hint.clone(),
         }
     }
+}
+
+/// Returns the hint for a joiner that `member` could not reach at `addresses`.
+fn unreachable_hint(member: &str, addresses: &[String]) -> String {
+    let mut names: Vec<_> = addresses.iter().map(String::as_str).collect();
+    names.retain(|address| matches!(address.parse(), Ok(Address::Name { .. })));
+    let resolve = if names.is_empty() {
+        String::new()
+    } else {
+        format!(
+            "check that {member} can resolve this host's name (DNS, or its /etc/hosts): {}; ",
+            names.join(", ")
+        )
+    };
+    let ports: BTreeSet<_> =
+        addresses.iter().filter_map(|address| Some(address.rsplit_once(':')?.1)).collect();
+    let ports = Vec::from_iter(ports).join(", ");
+    format!(
+        "{resolve}open UDP port {ports} on this host (nft add rule inet filter input \
+         udp dport {{ {ports} }} accept), or set its reachable address with \
+         --advertise ADDR:PORT; then join again"
+    )
 }
 
 /// Wire format of a rejection: the separately encoded reason, plus a fallback description.
@@ -400,7 +402,7 @@ pub(super) mod wire_format {
         #[serde(rename = "c")]
         cause: ByteBuf,
         #[serde(rename = "t")]
-        told: RefusalFallback,
+        fallback: RefusalFallback,
     }
 
     pub(in crate::admission) fn serialize<S: Serializer>(
@@ -413,14 +415,13 @@ pub(super) mod wire_format {
             weight: refusal.weight(),
             may_pass: refusal.is_transient(),
         };
-        EncodedRefusal { cause: ByteBuf::from(codec::encode(refusal)), told: fallback }
-            .serialize(serializer)
+        EncodedRefusal { cause: codec::encode(refusal).into(), fallback }.serialize(serializer)
     }
 
     pub(in crate::admission) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Refusal, D::Error> {
-        let EncodedRefusal { cause, told: fallback } = EncodedRefusal::deserialize(deserializer)?;
+        let EncodedRefusal { cause, fallback } = EncodedRefusal::deserialize(deserializer)?;
         Ok(codec::decode(&cause, cause.len()).unwrap_or(Refusal::Other(fallback)))
     }
 }

@@ -19,7 +19,7 @@ use wildmatch::WildMatch;
 
 use super::refusal::Refusal;
 use crate::invitation::{Invitation, Terms};
-use crate::roster::{ADDRESSES_MAX, MembershipState, NodeName, Roster};
+use crate::roster::{ADDRESSES_MAX, MembershipState, NameError, NodeName, Roster};
 
 /// Maximum clock difference between a joining node and the member that admits it.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
@@ -131,17 +131,54 @@ pub struct JoinValidator<'a> {
     pub clock_off: Option<ClockOff>,
 }
 
-/// Validates a join request, as far as possible with local state alone.
-///
-/// # Errors
-/// The [`Refusal`] to send back.
+/// Validates a join request, as far as possible with local state alone. The error is the refusal to
+/// send back.
 pub fn validate_join(
     validator: &JoinValidator<'_>,
     request: &JoinRequest,
     joiner: NodeId,
     binding: &Binding,
 ) -> Result<ValidatedJoin, Refusal> {
-    let JoinValidator { roster, wall_ms, .. } = *validator;
+    let roster = validator.roster;
+    let terms = verify_invitation(validator, request, joiner, binding)?;
+    check_versions(validator, request)?;
+    let member = roster.member(&joiner);
+    if let Some(MembershipState::Removed(ending)) = member.map(|member| &member.standing) {
+        return Err(Refusal::Removed { by: roster.name_of(&ending.by), who: ending.who.clone() });
+    }
+    if let Some(ClockOff { estimate: Estimate { ahead_ms, peers } }) = validator.clock_off {
+        return Err(Refusal::SeedClockOff { member: validator.name.to_owned(), ahead_ms, peers });
+    }
+    if awaits_operator_acceptance(roster, &validator.me) {
+        return Err(Refusal::SeedUnaccepted { member: validator.name.to_owned() });
+    }
+    let ahead = i128::from(request.wall_ms) - i128::from(validator.wall_ms);
+    let ahead_ms = ahead.clamp(i64::MIN.into(), i64::MAX.into()) as i64;
+    if u128::from(ahead_ms.unsigned_abs()) > CLOCK_SKEW_MAX.as_millis() {
+        return Err(Refusal::ClockOff { ahead_ms, member: validator.name.to_owned() });
+    }
+
+    // A joiner that was admitted and then crashed is readmitted, even if its invitation is no
+    // longer valid.
+    if let Some(member) = member.filter(|member| member.is_current()) {
+        let name = member.given_name.parse().map_err(|_| Refusal::NotProven)?;
+        return Ok(ValidatedJoin { terms, name, already: true, replaces: None });
+    }
+    let (name, replaces) = validate_terms(&terms, roster, validator.wall_ms, request)?;
+    if !(1..=ADDRESSES_MAX).contains(&request.addresses.len()) {
+        return Err(Refusal::Malformed(format!("{} addresses", request.addresses.len())));
+    }
+    Ok(ValidatedJoin { terms, name, already: false, replaces })
+}
+
+/// Returns the invitation's terms if they are signed, name this cluster, and the joiner proves that
+/// it holds their secret.
+fn verify_invitation(
+    validator: &JoinValidator<'_>,
+    request: &JoinRequest,
+    joiner: NodeId,
+    binding: &Binding,
+) -> Result<Terms, Refusal> {
     let signature = signature_array(&request.terms_signature)?;
     let invitation =
         Invitation::verify(&request.terms, &signature).map_err(|_| Refusal::NotProven)?;
@@ -149,15 +186,18 @@ pub fn validate_join(
     if terms.datacenter != validator.datacenter {
         return Err(Refusal::WrongDataCenter {
             wanted: terms.datacenter_name.clone(),
-            found: Some(roster.datacenter_name.clone()),
+            found: Some(validator.roster.datacenter_name.clone()),
             ended: None,
         });
     }
-    let proven = proof_payload(terms, joiner, &request.name, binding);
-    let checked = terms.invite.verify(Domain::Joining, &proven, &signature_array(&request.proof)?);
-    checked.map_err(|_| Refusal::NotProven)?;
-    // Check compatibility in both directions: each side's version must be at least the oldest that
-    // the other supports.
+    let payload = proof_payload(terms, joiner, &request.name, binding);
+    let proof = signature_array(&request.proof)?;
+    terms.invite.verify(Domain::Joining, &payload, &proof).map_err(|_| Refusal::NotProven)?;
+    Ok(terms.clone())
+}
+
+/// Checks that each side's version is at least the oldest that the other supports.
+fn check_versions(validator: &JoinValidator<'_>, request: &JoinRequest) -> Result<(), Refusal> {
     if request.wire_version < validator.wire_version_oldest
         || validator.wire_version < request.wire_version_oldest
     {
@@ -170,41 +210,18 @@ pub fn validate_join(
     if is_unsupported_version(&request.version) {
         return Err(Refusal::UnsupportedVersion(request.version.clone()));
     }
-    if let Some(MembershipState::Removed(ending)) = roster.member(&joiner).map(|m| &m.standing) {
-        return Err(Refusal::Removed { by: roster.name_of(&ending.by), who: ending.who.clone() });
-    }
-    if let Some(ClockOff { estimate: Estimate { ahead_ms, peers } }) = validator.clock_off {
-        return Err(Refusal::SeedClockOff { member: validator.name.to_owned(), ahead_ms, peers });
-    }
-    if awaits_operator_acceptance(roster, &validator.me) {
-        return Err(Refusal::SeedUnaccepted { member: validator.name.to_owned() });
-    }
-    let ahead = i128::from(request.wall_ms) - i128::from(wall_ms);
-    let ahead_ms = ahead.clamp(i64::MIN.into(), i64::MAX.into()) as i64;
-    if u128::from(ahead_ms.unsigned_abs()) > CLOCK_SKEW_MAX.as_millis() {
-        return Err(Refusal::ClockOff { ahead_ms, member: validator.name.to_owned() });
-    }
-    // A joiner that was admitted and then crashed is readmitted, even if its invitation is no
-    // longer valid.
-    if let Some(member) = roster.member(&joiner).filter(|m| m.is_current()) {
-        let name = member.given_name.parse().map_err(|_| Refusal::NotProven)?;
-        return Ok(ValidatedJoin { terms: terms.clone(), name, already: true, replaces: None });
-    }
-    let (name, replaces) = validate_terms(terms, roster, wall_ms, request)?;
-    let listed = 1..=ADDRESSES_MAX;
-    if !listed.contains(&request.addresses.len()) {
-        return Err(Refusal::Malformed(format!("{} addresses", request.addresses.len())));
-    }
-    Ok(ValidatedJoin { terms: terms.clone(), name, already: false, replaces })
+    Ok(())
 }
 
+/// Checks that the invitation is still valid and allows the requested name. Returns that name, and
+/// the member that the joiner replaces, if any.
 fn validate_terms(
     terms: &Terms,
     roster: &Roster,
     wall_ms: u64,
     request: &JoinRequest,
 ) -> Result<(NodeName, Option<NodeId>), Refusal> {
-    match roster.member(&terms.issuer).map(|m| &m.standing) {
+    match roster.member(&terms.issuer).map(|issuer| &issuer.standing) {
         Some(MembershipState::Member) => {}
         // The issuer has left the cluster. Only invitations that were recorded while it was a
         // member stay valid. Otherwise it could sign a new invitation and use it to readmit itself.
@@ -227,10 +244,9 @@ fn validate_terms(
         });
     }
     check_uses_left(terms, roster.admitted_with(&terms.invite).count())?;
-    let name: NodeName = request
-        .name
-        .parse()
-        .map_err(|e: crate::roster::NameError| Refusal::BadName(e.to_string()))?;
+
+    let name: NodeName =
+        request.name.parse().map_err(|error: NameError| Refusal::BadName(error.to_string()))?;
     if let Some(pattern) = &terms.node_name
         && !name_matches(pattern, name.as_str())
     {
@@ -263,9 +279,6 @@ fn awaits_operator_acceptance(roster: &Roster, id: &NodeId) -> bool {
 }
 
 /// Checks that an invitation that has admitted `admitted` nodes is still below its use limit.
-///
-/// # Errors
-/// [`Refusal::UsedUp`] if the limit is reached.
 pub fn check_uses_left(terms: &Terms, admitted: usize) -> Result<(), Refusal> {
     match terms.uses {
         Some(uses) if admitted >= uses as usize => Err(Refusal::UsedUp { uses }),
@@ -303,6 +316,7 @@ mod tests {
         replica: Replica,
         terms: Terms,
         secret: Secret,
+        clock_off: Option<ClockOff>,
     }
 
     impl JoinFixture {
@@ -326,7 +340,7 @@ mod tests {
                 node_name: Some("pve-*".into()),
                 strict: false,
             };
-            let mut fixture = Self { replica, terms, secret };
+            let mut fixture = Self { replica, terms, secret, clock_off: None };
             fixture.admit_node(1, "pve-1", None);
             fixture
         }
@@ -360,21 +374,10 @@ mod tests {
             name: &str,
             alter: impl FnOnce(&mut JoinRequest),
         ) -> Result<ValidatedJoin, Refusal> {
-            self.validate_request_with_skew(joiner, name, None, alter)
-        }
-
-        fn validate_request_with_skew(
-            &self,
-            joiner: u8,
-            name: &str,
-            clock_off: Option<ClockOff>,
-            alter: impl FnOnce(&mut JoinRequest),
-        ) -> Result<ValidatedJoin, Refusal> {
             self.validate_request_on_node(
                 (self.replica.node_id(), node_key(1)),
                 joiner,
                 name,
-                clock_off,
                 alter,
             )
         }
@@ -384,7 +387,6 @@ mod tests {
             (me, issuer): (NodeId, Keypair),
             joiner: u8,
             name: &str,
-            clock_off: Option<ClockOff>,
             alter: impl FnOnce(&mut JoinRequest),
         ) -> Result<ValidatedJoin, Refusal> {
             let joiner = node_key(joiner).node_id();
@@ -413,7 +415,7 @@ mod tests {
                 wire_version: 3,
                 wire_version_oldest: 2,
                 wall_ms: WALL_MS,
-                clock_off,
+                clock_off: self.clock_off,
             };
             validate_join(&member, &request, joiner, &BINDING)
         }
@@ -496,10 +498,9 @@ mod tests {
     fn member_with_skewed_clock_blames_its_own_clock() {
         let mut fixture = JoinFixture::new();
         fixture.terms.expires_ms = WALL_MS - 1;
-        let clock_off = Some(ClockOff { estimate: Estimate { ahead_ms: 7_200_000, peers: 2 } });
+        fixture.clock_off = Some(ClockOff { estimate: Estimate { ahead_ms: 7_200_000, peers: 2 } });
         for joiners_ms in [WALL_MS, WALL_MS - 7_200_000] {
-            let result = fixture
-                .validate_request_with_skew(2, "pve-2", clock_off, |r| r.wall_ms = joiners_ms);
+            let result = fixture.validate_altered_request(2, "pve-2", |r| r.wall_ms = joiners_ms);
             let refusal = result.unwrap_err();
             assert_eq!(refusal.code(), "seed_clock_off");
             assert!(refusal.is_seed_specific() && refusal.is_transient());
@@ -566,13 +567,8 @@ mod tests {
         };
         let judged_by = |fixture: &mut JoinFixture, issuer: u8, validator: NodeId| {
             fixture.terms = of(issuer, &fixture.secret);
-            let result = fixture.validate_request_on_node(
-                (validator, node_key(issuer)),
-                4,
-                "pve-4",
-                None,
-                |_| (),
-            );
+            let result =
+                fixture.validate_request_on_node((validator, node_key(issuer)), 4, "pve-4", |_| ());
             result.map(|_| ()).map_err(|refusal| refusal.code())
         };
         assert_eq!(judged_by(&mut fixture, 2, first), Ok(()));

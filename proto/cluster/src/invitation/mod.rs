@@ -73,18 +73,14 @@ pub struct JoinInformation {
 impl JoinInformation {
     /// Parses a token, ignoring what terminals, editors and mail clients insert: whitespace, line
     /// breaks, a byte order mark, comment lines.
-    ///
-    /// # Errors
-    /// [`TokenError`] if the token is invalid. Never panics.
     pub fn parse(text: &str) -> Result<Self, TokenError> {
         let text = text::join_wrapped_token(without_command(text));
         let Some(encoded) = text.strip_prefix(PREFIX) else {
-            let of_another = text.strip_prefix(ANY_PREFIX).and_then(|rest| rest.split_once('-'));
-            return Err(match of_another {
-                Some((v, _)) if !v.is_empty() && v.bytes().all(|b| b.is_ascii_digit()) => {
-                    TokenError::Version
-                }
-                _ => TokenError::NotJoinInformation,
+            let is_other_version = version_of(&text).is_some();
+            return Err(if is_other_version {
+                TokenError::Version
+            } else {
+                TokenError::NotJoinInformation
             });
         };
         if text.len() > TOKEN_CHARS_MAX {
@@ -102,10 +98,10 @@ impl JoinInformation {
             Some(TokenFormat::Short { .. }) => return Err(TokenError::Damaged),
             None => return Err(TokenError::Version),
         };
-        let this = Self { invitation, secret };
-        match &this.secret {
-            Some(secret) if !this.matches_secret(secret) => Err(TokenError::Forged),
-            _ => Ok(this),
+        let token = Self { invitation, secret };
+        match &token.secret {
+            Some(secret) if !token.matches_secret(secret) => Err(TokenError::Forged),
+            _ => Ok(token),
         }
     }
 
@@ -122,11 +118,10 @@ impl fmt::Display for JoinInformation {
         // its parser verifies the signature over that re-encoding.
         let is_canonical = codec::encode(terms)[..] == body[..];
         let content = short::encode_content(terms, signature, self.secret.as_ref());
-        let short =
-            TokenFormat::Short { content: content.len() }.to_header().filter(|_| is_canonical);
-        let (header, content) = match short {
-            Some(header) => (header, content),
-            None => {
+        let short_header = TokenFormat::Short { content: content.len() }.to_header();
+        let (header, content) = match short_header {
+            Some(header) if is_canonical => (header, content),
+            _ => {
                 let header = TokenFormat::Long { terms: body.len() }.to_header();
                 let secret = self.secret.iter().flat_map(|Secret(secret)| secret);
                 let content = body.iter().chain(signature).chain(secret).copied().collect();
@@ -138,6 +133,12 @@ impl fmt::Display for JoinInformation {
         bytes.extend(checksum(&bytes));
         write!(f, "{PREFIX}{}", BASE64URL_NOPAD.encode(&bytes))
     }
+}
+
+/// Returns the version number in the prefix of any version's token.
+fn version_of(token: &str) -> Option<&str> {
+    let (version, _) = token.strip_prefix(ANY_PREFIX)?.split_once('-')?;
+    (!version.is_empty() && version.bytes().all(|byte| byte.is_ascii_digit())).then_some(version)
 }
 
 /// Parses the content of a long-format token.

@@ -38,9 +38,6 @@ impl Secret {
     }
 
     /// Parses a password, ignoring case, whitespace and hyphens.
-    ///
-    /// # Errors
-    /// [`TokenError::Password`].
     pub fn from_password(text: &str) -> Result<Self, TokenError> {
         let compact = text::join_wrapped_token(text).replace('-', "");
         let bytes = BASE32_NOPAD.decode(compact.to_uppercase().as_bytes());

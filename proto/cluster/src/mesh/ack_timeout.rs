@@ -64,7 +64,8 @@ impl AckCheck {
         let has_queued_more = counts.handed_over != before.handed_over;
         self.idle_steps = if counts == before { self.idle_steps + 1 } else { 0 };
         if counts.answers != before.answers {
-            (self.unacked_since, self.is_acked) = (None, !has_queued_more);
+            self.unacked_since = None;
+            self.is_acked = !has_queued_more;
             return AckOutcome::Answer;
         }
         if now.saturating_sub(previous_step_start) > step * 2 {
@@ -77,9 +78,11 @@ impl AckCheck {
         } else if has_queued_more {
             self.is_acked = false;
         }
+
+        let idle_steps_needed = if self.is_acked { 1 } else { STEPS };
         match self.unacked_since {
             Some(since) if now.saturating_sub(since) >= timeout - step => AckOutcome::Silent,
-            None if self.idle_steps >= if self.is_acked { 1 } else { STEPS } => AckOutcome::Done,
+            None if self.idle_steps >= idle_steps_needed => AckOutcome::Done,
             _ => AckOutcome::Open,
         }
     }

@@ -61,9 +61,9 @@ impl AdaptiveTimeout {
 pub fn permits_per_dial(total_permits: usize, overload_factor: u32) -> u32 {
     // Divide only three quarters of the permits. The rest is left for older dials, which keep one
     // permit each after releasing their others.
-    let most =
+    let permits_max =
         u32::try_from(total_permits * 3 / 4 / OVERLOADED_DIAL_CONCURRENCY).unwrap_or(1).max(1);
-    overload_factor.saturating_pow(2).min(most)
+    overload_factor.saturating_pow(2).min(permits_max)
 }
 
 #[cfg(test)]

@@ -150,8 +150,8 @@ mod tests {
         "pve-1.lan:4747".parse().unwrap()
     }
 
-    fn roster_addresses(advertised: &[Address]) -> RosterAddrs {
-        advertised.to_vec().into()
+    fn roster_with_ports(ports: &[u16]) -> RosterAddrs {
+        Vec::from_iter(ports.iter().copied().map(address_with_port)).into()
     }
 
     /// Resolves addresses. Every host name maps to port 7.
@@ -159,14 +159,22 @@ mod tests {
         addresses.iter().map(|address| address.ip().unwrap_or(socket_addr_with_port(7))).collect()
     }
 
+    /// Records a hello on a direct connection that this node dialled to `port`.
+    fn hello_after_dial(
+        addrs: &mut PeerAddrs,
+        advertised: &[Address],
+        roster: RosterAddrs,
+        port: u16,
+    ) {
+        let path = Path::Direct(socket_addr_with_port(port));
+        addrs.record_hello(advertised, roster, path, true, resolve_addresses);
+    }
+
     #[test]
     fn handshake_addresses_come_first_until_roster_changes() {
         let mut addrs = PeerAddrs::default();
-        assert_eq!(
-            addrs.addresses_by_preference(roster_addresses(&[address_with_port(1)])),
-            [address_with_port(1)]
-        );
-        let roster = || roster_addresses(&[address_with_port(1), address_with_port(3)]);
+        assert_eq!(addrs.addresses_by_preference(roster_with_ports(&[1])), [address_with_port(1)]);
+        let roster = || roster_with_ports(&[1, 3]);
         addrs.record_hello(
             &[dns_address(), address_with_port(1)],
             roster(),
@@ -181,7 +189,7 @@ mod tests {
         // The roster has changed since the handshake, so its addresses now come before those from
         // the handshake.
         assert_eq!(
-            addrs.addresses_by_preference(roster_addresses(&[address_with_port(4)])),
+            addrs.addresses_by_preference(roster_with_ports(&[4])),
             [address_with_port(4), dns_address(), address_with_port(1), address_with_port(9)]
         );
         // A node without addresses in the roster is no longer a member, and is not dialed.
@@ -195,10 +203,7 @@ mod tests {
             seen: vec![socket_addr_with_port(8)],
         };
         let mut addrs = PeerAddrs::default();
-        assert_eq!(
-            addrs.addresses_by_preference(roster()),
-            [address_with_port(1), address_with_port(8)]
-        );
+        assert_eq!(addrs.addresses_by_preference(roster()), [1, 8].map(address_with_port));
         addrs.record_hello(
             &[address_with_port(2)],
             roster(),
@@ -206,66 +211,33 @@ mod tests {
             false,
             resolve_addresses,
         );
-        assert_eq!(
-            addrs.addresses_by_preference(roster()),
-            [
-                address_with_port(2),
-                address_with_port(1),
-                address_with_port(9),
-                address_with_port(8)
-            ]
-        );
+        assert_eq!(addrs.addresses_by_preference(roster()), [2, 1, 9, 8].map(address_with_port));
     }
 
     #[test]
     fn address_counts_as_reached_only_while_it_is_listed() {
         let mut addrs = PeerAddrs::default();
-        let roster = || roster_addresses(&[address_with_port(1), address_with_port(2)]);
-        addrs.record_hello(
-            &[],
-            roster(),
-            Path::Direct(socket_addr_with_port(2)),
-            true,
-            resolve_addresses,
-        );
+        let roster = || roster_with_ports(&[1, 2]);
+        hello_after_dial(&mut addrs, &[], roster(), 2);
         assert!(
             addrs.was_reached_at_any(&[socket_addr_with_port(1), socket_addr_with_port(2)])
                 && !addrs.was_reached_at_any(&[socket_addr_with_port(1)])
         );
         addrs.record_hello(&[], roster(), Path::Through(NodeId([1; 32])), true, resolve_addresses);
         assert!(addrs.was_reached_at_any(&[socket_addr_with_port(2)]));
-        addrs.record_hello(
-            &[],
-            roster_addresses(&[address_with_port(1)]),
-            Path::Direct(socket_addr_with_port(1)),
-            true,
-            resolve_addresses,
-        );
+        hello_after_dial(&mut addrs, &[], roster_with_ports(&[1]), 1);
         assert!(
             !addrs.was_reached_at_any(&[socket_addr_with_port(2)])
                 && addrs.was_reached_at_any(&[socket_addr_with_port(1)])
         );
-        addrs.record_hello(
-            &[dns_address()],
-            roster_addresses(&[address_with_port(1)]),
-            Path::Direct(socket_addr_with_port(7)),
-            true,
-            resolve_addresses,
-        );
-        addrs.record_hello(
-            &[dns_address()],
-            roster_addresses(&[address_with_port(1)]),
-            Path::Direct(socket_addr_with_port(1)),
-            true,
-            resolve_addresses,
-        );
+        hello_after_dial(&mut addrs, &[dns_address()], roster_with_ports(&[1]), 7);
+        hello_after_dial(&mut addrs, &[dns_address()], roster_with_ports(&[1]), 1);
         assert!(addrs.was_reached_at_any(&[socket_addr_with_port(7)]), "its name leads there");
     }
 
     #[test]
     fn better_addresses_rank_above_the_current_path() {
-        let all =
-            || vec![socket_addr_with_port(1), socket_addr_with_port(2), socket_addr_with_port(3)];
+        let all = || [1, 2, 3].map(socket_addr_with_port).to_vec();
         let direct = |port| Path::Direct(socket_addr_with_port(port));
         assert_eq!(
             addresses_better_than_path(direct(3), true, all()),

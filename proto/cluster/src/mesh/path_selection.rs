@@ -72,22 +72,22 @@ pub(super) fn select_path_action(
     if is_stalled {
         return PathAction::Wider;
     }
-    let all = addrs.addresses_by_preference(roster);
-    let better = addresses_better_than_path(path, dialled, resolve_ips(&all));
+    let known = addrs.addresses_by_preference(roster);
+    let better = addresses_better_than_path(path, dialled, resolve_ips(&known));
+    let mut addresses: Vec<Address> = better.iter().copied().map(Address::Ip).collect();
     // On a relayed path, also keep trying DNS names that do not resolve yet, because they might
     // give a direct path later.
-    let is_unknown =
-        |at: &Address| at.name().is_some() && resolve_ips(slice::from_ref(at)).is_empty();
-    let unknown = all.into_iter().filter(|at| !path.is_direct() && is_unknown(at));
-    let addresses: Vec<Address> = better.iter().copied().map(Address::Ip).chain(unknown).collect();
+    if !path.is_direct() {
+        addresses.extend(known.into_iter().filter(|address| {
+            address.name().is_some() && resolve_ips(slice::from_ref(address)).is_empty()
+        }));
+    }
     if addresses.is_empty() {
         return PathAction::Nothing;
     }
-    let is_near = !path.is_direct() && !better.is_empty();
-    let wait_max = match is_near || addrs.was_reached_at_any(&better) {
-        true => UPGRADE_DELAY_MAX,
-        false => UNPROVEN_WAIT_MAX,
-    };
+    let would_end_relaying = !path.is_direct() && !better.is_empty();
+    let is_promising = would_end_relaying || addrs.was_reached_at_any(&better);
+    let wait_max = if is_promising { UPGRADE_DELAY_MAX } else { UNPROVEN_WAIT_MAX };
     PathAction::Better { addresses, wait_max }
 }
 

@@ -89,36 +89,20 @@ mod tests {
 
     #[test]
     fn simultaneous_dials_keep_the_lower_key() {
-        assert_eq!(
-            precedence(rank_dialled_by(HIGH, 1), rank_dialled_by(LOW, 1), SOON),
-            Precedence::Better
-        );
-        assert_eq!(
-            precedence(rank_dialled_by(LOW, 1), rank_dialled_by(HIGH, 1), SOON),
-            Precedence::Worse
-        );
+        let low = rank_dialled_by(LOW, 1);
+        let high = rank_dialled_by(HIGH, 1);
+        assert_eq!(precedence(high, low, SOON), Precedence::Better);
+        assert_eq!(precedence(low, high, SOON), Precedence::Worse);
         // A second dial by the same node wins, because that node must have lost its first
         // connection.
-        assert_eq!(
-            precedence(rank_dialled_by(LOW, 1), rank_dialled_by(LOW, 1), SOON),
-            Precedence::Better
-        );
+        assert_eq!(precedence(low, low, SOON), Precedence::Better);
         // A much later dial wins even from the node with the higher key, because that node must
         // have lost the old connection.
-        assert_eq!(
-            precedence(rank_dialled_by(LOW, 1), rank_dialled_by(HIGH, 1), SIMULTANEOUS),
-            Precedence::Better
-        );
+        assert_eq!(precedence(low, high, SIMULTANEOUS), Precedence::Better);
         // A connection made after the peer restarted wins over one made before, regardless of who
         // dialled.
-        assert_eq!(
-            precedence(rank_dialled_by(LOW, 1), rank_dialled_by(HIGH, 2), SOON),
-            Precedence::Restart
-        );
-        assert_eq!(
-            precedence(rank_dialled_by(LOW, 2), rank_dialled_by(LOW, 1), SIMULTANEOUS),
-            Precedence::Stale
-        );
+        assert_eq!(precedence(low, rank_dialled_by(HIGH, 2), SOON), Precedence::Restart);
+        assert_eq!(precedence(rank_dialled_by(LOW, 2), low, SIMULTANEOUS), Precedence::Stale);
     }
 
     #[test]

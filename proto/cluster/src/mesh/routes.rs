@@ -88,9 +88,6 @@ pub struct ExistingConnection {
 impl Routes {
     /// Begins a dial to a node that is neither connected nor being dialled. Set `after_gossip` if
     /// gossip reported that the node is up; its backoff is then reset.
-    ///
-    /// # Errors
-    /// [`DialDelay`] if the dial must wait.
     pub fn begin_dial(
         &mut self,
         id: NodeId,
@@ -105,7 +102,9 @@ impl Routes {
             self.first_dials.take_token(after_gossip, now).map_err(DialDelay::Unmet)?;
             route.first_dial = Some(after_gossip);
         }
-        (route.backoff_until, route.came_back, route.is_repeat) = (Duration::ZERO, false, false);
+        route.backoff_until = Duration::ZERO;
+        route.came_back = false;
+        route.is_repeat = false;
         route.is_relay_backoff = false;
         if after_gossip {
             route.failures = 0;
@@ -116,8 +115,8 @@ impl Routes {
     /// Records a failed dial and starts the backoff.
     pub fn dial_failed(&mut self, id: NodeId, failure: Failure, now: Duration, jitter: f64) {
         let Some(route) = self.routes.get_mut(&id) else { return };
-        if let Some(after_gossip) =
-            route.first_dial.take().filter(|_| failure != Failure::Unreached)
+        if let Some(after_gossip) = route.first_dial.take()
+            && failure != Failure::Unreached
         {
             self.first_dials.refund_token(after_gossip);
         }
@@ -186,13 +185,8 @@ impl Routes {
         Condition { path, dialled, .. }: Condition,
         resolve_ips: impl Fn(&[Address]) -> Vec<SocketAddr>,
     ) {
-        self.routes.entry(id).or_default().addrs.record_hello(
-            advertised,
-            roster,
-            path,
-            dialled,
-            resolve_ips,
-        );
+        let route = self.routes.entry(id).or_default();
+        route.addrs.record_hello(advertised, roster, path, dialled, resolve_ips);
     }
 
     /// Resets the backoff of a node that is known to be back.
@@ -240,10 +234,10 @@ impl Routes {
         mut candidates: Vec<NodeId>,
         rng: &mut impl Rng,
     ) -> Vec<NodeId> {
-        let heard_through = self.routes.get(&id).and_then(|route| route.relay_hint);
+        let relay_hint = self.routes.get(&id).and_then(|route| route.relay_hint);
         candidates.retain(|member| *member != id);
         candidates.shuffle(rng);
-        candidates.sort_by_key(|member| Some(*member) != heard_through);
+        candidates.sort_by_key(|member| Some(*member) != relay_hint);
         candidates
     }
 
@@ -256,9 +250,7 @@ impl Routes {
         roster: RosterAddrs,
         resolve_ips: impl Fn(&[Address]) -> Vec<SocketAddr>,
     ) -> PathAction {
-        let route = self.routes.get(&id);
-        route.map_or(PathAction::Nothing, |route| {
-            select_path_action(condition, &route.addrs, roster, resolve_ips)
-        })
+        let Some(route) = self.routes.get(&id) else { return PathAction::Nothing };
+        select_path_action(condition, &route.addrs, roster, resolve_ips)
     }
 }

@@ -15,7 +15,7 @@
 //! An unaccepted member reads and writes like any other. It cannot issue invitations, those that it
 //! signed are not honoured, and it admits no nodes; joiners move on to the next seed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_crdt::{Document, Edit};
 use peerage_types::id::{InviteId, NodeId};
@@ -38,8 +38,9 @@ pub(super) fn read_acceptance(
     invite: Option<InviteId>,
 ) -> Option<MembershipStamp> {
     let (_, value, change) = document.fields().find(|(field, _, _)| field.as_str() == ACCEPTED)?;
-    let of = value.get("invite").and_then(Value::as_str).and_then(|text| text.parse().ok());
-    (of == invite).then(|| MembershipStamp::from_change(change))
+    let accepted_for =
+        value.get("invite").and_then(Value::as_str).and_then(|text| text.parse().ok());
+    (accepted_for == invite).then(|| MembershipStamp::from_change(change))
 }
 
 impl Roster {
@@ -62,8 +63,10 @@ impl Roster {
     pub fn why_unaccepted(&self, member: &Member) -> Option<String> {
         match member.unaccepted.as_ref().filter(|_| member.is_current())? {
             Unaccepted::Beyond { invite, uses } => {
-                let before = self.invite_users(invite).take(*uses as usize).map(|(_, id)| id);
-                let names: Vec<_> = before.take(NAMED_MAX).map(|id| self.name_of(&id)).collect();
+                let earlier_users =
+                    self.invite_users(invite).take(*uses as usize).map(|(_, id)| id);
+                let names: Vec<_> =
+                    earlier_users.take(NAMED_MAX).map(|id| self.name_of(&id)).collect();
                 let nodes = if *uses == 1 { "node" } else { "nodes" };
                 let more = if *uses as usize > NAMED_MAX { " and others" } else { "" };
                 Some(format!(
@@ -83,69 +86,76 @@ impl Roster {
     /// Returns the nodes that used an invitation, in order of use, including those that later
     /// rejoined with another.
     fn invite_users(&self, invite: &InviteId) -> impl Iterator<Item = (Hlc, NodeId)> {
-        let came = self.all().filter_map(|m| Some((m.invite_used_at(invite)?, m.id)));
-        let mut came: Vec<_> = came.collect();
-        came.sort_unstable();
-        came.into_iter()
+        let users =
+            self.all().filter_map(|member| Some((member.invite_used_at(invite)?, member.id)));
+        BTreeSet::from_iter(users).into_iter()
     }
 
     /// Recomputes which members await acceptance because an invitation's use limit was exceeded.
     pub(super) fn update_acceptance(&mut self) {
-        let found = self.find_unaccepted();
-        let altered: Vec<_> = self
+        let reasons = self.find_unaccepted();
+        let changed: Vec<_> = self
             .all()
-            .filter(|member| member.unaccepted.as_ref() != found.get(&member.id))
+            .filter(|member| member.unaccepted.as_ref() != reasons.get(&member.id))
             .map(|member| member.id)
             .collect();
-        for id in altered {
-            let unaccepted = found.get(&id).cloned();
+        for id in changed {
+            let unaccepted = reasons.get(&id).cloned();
             self.update_member(&id, |member| member.unaccepted = unaccepted);
         }
     }
 
     fn find_unaccepted(&self) -> BTreeMap<NodeId, Unaccepted> {
-        let mut used: BTreeMap<InviteId, u32> = BTreeMap::new();
+        let mut use_counts: BTreeMap<InviteId, u32> = BTreeMap::new();
         for invite in self.all().flat_map(Member::invites_used) {
-            *used.entry(invite).or_default() += 1;
+            *use_counts.entry(invite).or_default() += 1;
         }
-        let mut found = BTreeMap::new();
-        for (invite, used) in used {
-            let uses = self.invite(&invite).and_then(|record| record.uses());
-            let Some(uses) = uses.filter(|uses| used > *uses) else { continue };
-            for (_, id) in self.invite_users(&invite).skip(uses as usize) {
+
+        let mut unaccepted = BTreeMap::new();
+        for (invite, use_count) in use_counts {
+            let limit = self.invite(&invite).and_then(|record| record.uses());
+            let Some(limit) = limit.filter(|limit| use_count > *limit) else { continue };
+            for (_, id) in self.invite_users(&invite).skip(limit as usize) {
                 // A node that has since rejoined with another invitation is evaluated against that.
                 if let Some(member) = self.member(&id)
                     && member.invite == Some(invite)
                     && member.accepted.is_none()
                 {
-                    found.insert(id, Unaccepted::Beyond { invite, uses });
+                    unaccepted.insert(id, Unaccepted::Beyond { invite, uses: limit });
                 }
             }
         }
+
         // Add the nodes admitted by unaccepted members, transitively, until a round finds none.
-        while !found.is_empty() {
-            let more = self.all().filter(|m| m.accepted.is_none() && !found.contains_key(&m.id));
-            let more: Vec<_> =
-                more.filter_map(|m| Some((m.id, self.unaccepted_sponsor(m, &found)?))).collect();
-            if more.is_empty() {
+        while !unaccepted.is_empty() {
+            let sponsored: Vec<_> = self
+                .all()
+                .filter(|member| member.accepted.is_none() && !unaccepted.contains_key(&member.id))
+                .filter_map(|member| {
+                    Some((member.id, self.unaccepted_sponsor(member, &unaccepted)?))
+                })
+                .collect();
+            if sponsored.is_empty() {
                 break;
             }
-            found.extend(more.into_iter().map(|(id, other)| (id, Unaccepted::Through(other))));
+            unaccepted.extend(sponsored.into_iter().map(|(id, by)| (id, Unaccepted::Through(by))));
         }
-        found
+        unaccepted
     }
 
+    /// Returns the node that admitted or invited `member`, if that node is unaccepted.
     fn unaccepted_sponsor(
         &self,
         member: &Member,
         unaccepted: &BTreeMap<NodeId, Unaccepted>,
     ) -> Option<NodeId> {
         let issuer = member.invite.and_then(|invite| self.invite(&invite)?.issuer());
-        let sponsor = [Some(member.admitted_by), issuer].into_iter().flatten();
-        // A node is unaffected if it was admitted before the unaccepted member left and rejoined.
-        let was_so =
-            |id: &NodeId| self.member(id).is_some_and(|sponsor| sponsor.since <= member.since);
-        sponsor.into_iter().find(|id| *id != member.id && unaccepted.contains_key(id) && was_so(id))
+        [member.admitted_by].into_iter().chain(issuer).find(|id| {
+            // A node is unaffected if it was admitted before the unaccepted member left and rejoined.
+            *id != member.id
+                && unaccepted.contains_key(id)
+                && self.member(id).is_some_and(|sponsor| sponsor.since <= member.since)
+        })
     }
 }
 

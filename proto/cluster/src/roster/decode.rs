@@ -2,7 +2,7 @@
 
 use peerage_crdt::Document;
 use peerage_types::address::Address;
-use peerage_types::id::NodeId;
+use peerage_types::id::{InviteId, NodeId};
 use peerage_types::links::{ADDRESSES_MAX, canonical};
 use peerage_types::sealing::SealingId;
 use peerage_types::time::Hlc;
@@ -37,19 +37,8 @@ impl Member {
         let seen = strings(document, "seen").filter_map(|text| text.parse().ok());
         let seen = seen.map(canonical).take(SEEN_MAX).collect();
 
-        let admission_terms = tenure.as_ref().and_then(|tenure| tenure.terms);
-        let invite = admission_terms
-            .and_then(|admission_terms| admission_terms.get("invite")?.as_str()?.parse().ok());
-        let used = admission_terms
-            .and_then(|admission_terms| admission_terms.get("used")?.as_array())
-            .into_iter()
-            .flatten();
-        let used = used.take(USED_MAX).filter_map(|used| {
-            let by = used.get(0)?.as_str()?;
-            let since = used.get(1)?.as_u64()?;
-            Some((by.parse().ok()?, Hlc(since).min(admitted.at)))
-        });
-        let used = used.collect();
+        let terms = tenure.as_ref().and_then(|tenure| tenure.terms);
+        let invite = terms.and_then(|terms| terms.get("invite")?.as_str()?.parse().ok());
         let claim = tenure.as_ref().map_or(admitted.at, |tenure| tenure.claim);
         Some(Self {
             id,
@@ -68,7 +57,7 @@ impl Member {
             admitted_by: tenure.as_ref().map_or(id, |_| admission.dot.writer.node),
             admission: tenure.as_ref().map(|tenure| tenure.admission.dot),
             invite,
-            earlier_invites: used,
+            earlier_invites: earlier_invites(terms, admitted.at),
             accepted: acceptance::read_acceptance(document, invite),
             unaccepted: None,
             left: tenure.and_then(|tenure| tenure.left).map(MembershipStamp::from_change),
@@ -77,6 +66,17 @@ impl Member {
             is_removal_final: false,
         })
     }
+}
+
+/// Decodes the invitations of earlier memberships from an admission's value. Their times are capped
+/// at that of the admission.
+fn earlier_invites(terms: Option<&Value>, admitted_at: Hlc) -> Vec<(InviteId, Hlc)> {
+    let entries = terms.and_then(|terms| terms.get("used")?.as_array()).into_iter().flatten();
+    let invites = entries.take(USED_MAX).filter_map(|entry| {
+        let invite = entry.get(0)?.as_str()?.parse().ok()?;
+        Some((invite, Hlc(entry.get(1)?.as_u64()?).min(admitted_at)))
+    });
+    invites.collect()
 }
 
 /// Returns a field of a member record. If the admitting node equivocated (signed two changes with

@@ -27,35 +27,41 @@ impl Roster {
     /// Returns the events that lead from `earlier` to this roster.
     pub fn events_since(&self, earlier: &Self) -> Vec<RosterEvent> {
         let mut events = Vec::new();
-        let was = &earlier.datacenter_name;
-        if !was.is_empty() && *was != self.datacenter_name {
-            events.push(RosterEvent::DataCenterRenamed(was.clone()));
+        let old_name = &earlier.datacenter_name;
+        if !old_name.is_empty() && *old_name != self.datacenter_name {
+            events.push(RosterEvent::DataCenterRenamed(old_name.clone()));
         }
         for member in self.all() {
             let before = earlier.member(&member.id);
             match (&member.standing, before.map(|before| &before.standing)) {
-                (standing, Some(before)) if standing == before => {}
+                (state, Some(old_state)) if state == old_state => {}
+                // A removal that is refuted or restated is neither a join nor a new removal.
                 (
                     MembershipState::Removed(_) | MembershipState::Member,
                     Some(MembershipState::Removed(_)),
                 ) => {}
                 (MembershipState::Member, _) => events.push(RosterEvent::Joined(member.clone())),
-                (MembershipState::Left(e), _) => {
-                    events.push(RosterEvent::Left(member.clone(), e.clone()));
+                (MembershipState::Left(stamp), _) => {
+                    events.push(RosterEvent::Left(member.clone(), stamp.clone()));
                 }
-                (MembershipState::Removed(e), _) => {
-                    events.push(RosterEvent::Removed(member.clone(), e.clone()));
+                (MembershipState::Removed(stamp), _) => {
+                    events.push(RosterEvent::Removed(member.clone(), stamp.clone()));
                 }
             }
-            let objected = member.pending_removal();
-            let objected =
-                objected.filter(|_| before.is_none_or(|b| b.pending_removal().is_none()));
-            events.extend(objected.map(|e| RosterEvent::Objected(member.clone(), e.clone())));
-            let before_name = before.filter(|b| b.name != member.name && member.is_current());
-            events
-                .extend(before_name.map(|b| RosterEvent::Renamed(member.clone(), b.name.clone())));
-            let was_held = before.is_some_and(|b| b.is_current() && b.unaccepted.is_some());
-            match (was_held, member.is_current(), &member.unaccepted) {
+            if let Some(stamp) = member.pending_removal()
+                && before.and_then(Member::pending_removal).is_none()
+            {
+                events.push(RosterEvent::Objected(member.clone(), stamp.clone()));
+            }
+            if let Some(before) = before
+                && before.name != member.name
+                && member.is_current()
+            {
+                events.push(RosterEvent::Renamed(member.clone(), before.name.clone()));
+            }
+            let was_unaccepted =
+                before.is_some_and(|old| old.is_current() && old.unaccepted.is_some());
+            match (was_unaccepted, member.is_current(), &member.unaccepted) {
                 (false, true, Some(_)) => events.push(RosterEvent::Unaccepted(member.clone())),
                 (true, true, None) => events.push(RosterEvent::Accepted(member.clone())),
                 _ => {}

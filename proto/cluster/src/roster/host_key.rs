@@ -6,6 +6,8 @@ use data_encoding::BASE64;
 use peerage_crdt::{Document, Edit};
 use peerage_types::id::NodeId;
 
+use super::records::edit_setting_fields;
+
 /// The member record field that holds the key.
 const FIELD: &str = "ssh";
 
@@ -27,8 +29,7 @@ impl HostKey {
     /// Returns the edit that publishes this key. `nonce` is appended to the value, so that the
     /// write is not skipped as a no-op if another member already wrote the same key to this field.
     pub fn publish_edit(self, nonce: u32) -> Edit {
-        let field = FIELD.parse().expect("a word is the name of a field");
-        Edit { set: [(field, format!("{self} {nonce}").into())].into(), ..Edit::default() }
+        edit_setting_fields([(FIELD, format!("{self} {nonce}").into())])
     }
 
     /// Returns the key in a member's record. Only values written by the member itself count.

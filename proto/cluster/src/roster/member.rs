@@ -12,6 +12,7 @@ use peerage_types::time::Hlc;
 use super::HostKey;
 use super::Roster;
 use super::name::truncate_for_error;
+use super::records::edit_setting_fields;
 
 /// Maximum number of observed addresses kept per member, besides its advertised ones.
 pub const SEEN_MAX: usize = 2;
@@ -49,9 +50,7 @@ impl MembershipStamp {
             at_ms: change.at.wall_ms(),
         }
     }
-}
 
-impl MembershipStamp {
     /// Formats the user and node: `root on pve-1`.
     pub fn describe(&self, roster: &Roster) -> String {
         format!("{} on {}", self.who, roster.name_of(&self.by))
@@ -161,8 +160,7 @@ pub(super) const SEALING: &str = "sealing";
 /// member's own write counts. `nonce` is appended to the value, so that the write is not skipped as
 /// a no-op if another member already wrote the same key there.
 pub fn sealing_key_edit(key: SealingId, nonce: u32) -> Edit {
-    let field = SEALING.parse().expect("a word is the name of a field");
-    Edit { set: [(field, format!("{key}.{nonce}").into())].into(), ..Edit::default() }
+    edit_setting_fields([(SEALING, format!("{key}.{nonce}").into())])
 }
 
 impl Member {
@@ -191,22 +189,26 @@ impl Member {
         self.addresses.iter().cloned().chain(seen).collect()
     }
 
+    /// Returns the invitation and start time of each membership, oldest first.
+    fn invite_uses(&self) -> impl Iterator<Item = (InviteId, Hlc)> {
+        let current = self.invite.map(|invite| (invite, self.since));
+        self.earlier_invites.iter().copied().chain(current)
+    }
+
     /// Returns when the node first used `invite`, if it did.
     pub(super) fn invite_used_at(&self, invite: &InviteId) -> Option<Hlc> {
-        let now = self.invite.iter().map(|by| (*by, self.since));
-        let uses = now.chain(self.earlier_invites.iter().copied());
-        uses.filter(|(by, _)| by == invite).map(|(_, since)| since).min()
+        let uses = self.invite_uses().filter(|(id, _)| id == invite);
+        uses.map(|(_, since)| since).min()
     }
 
     /// Returns every invitation that the node has used.
     pub(super) fn invites_used(&self) -> BTreeSet<InviteId> {
-        self.invite.into_iter().chain(self.earlier_invites.iter().map(|(by, _)| *by)).collect()
+        self.invite_uses().map(|(invite, _)| invite).collect()
     }
 
     /// Returns the used invitations to record in the node's next admission.
     pub(super) fn invite_history(&self) -> Vec<(InviteId, Hlc)> {
-        let now = self.invite.map(|by| (by, self.since));
-        let mut used: Vec<_> = self.earlier_invites.iter().copied().chain(now).collect();
+        let mut used: Vec<_> = self.invite_uses().collect();
         used.drain(..used.len().saturating_sub(USED_MAX));
         used
     }

@@ -11,7 +11,7 @@ use super::{MembershipState, Roster, member_path, removal};
 /// Whether a change admits a node.
 pub fn is_admission(change: &SignedChange) -> bool {
     member_id_from_path(&change.path).is_some()
-        && [ADMITTED, AGAIN].iter().any(|f| change.set.contains_key(*f))
+        && [ADMITTED, AGAIN].iter().any(|field| change.set.contains_key(*field))
 }
 
 /// Returns the chain of admissions that proves a node's membership to a peer that does not know it:
@@ -43,12 +43,9 @@ pub fn departure_proof(replica: &Replica, roster: &Roster, node: &NodeId) -> Vec
         MembershipState::Member => Vec::new(),
         MembershipState::Left(_) => {
             let document = replica.document(&member_path(node));
-            let left = document.into_iter().flat_map(|document| changes_setting(document, LEFT));
-            left.filter(|change| change.dot.writer.node == *node)
-                .last()
-                .cloned()
-                .into_iter()
-                .collect()
+            let leaves = document.into_iter().flat_map(|document| changes_setting(document, LEFT));
+            let own_leave = leaves.filter(|change| change.dot.writer.node == *node).last();
+            Vec::from_iter(own_leave.cloned())
         }
         MembershipState::Removed(_) => removal::removal_proof(replica, roster, member),
     }
@@ -82,9 +79,9 @@ pub fn admissions_by(
     node: &NodeId,
     limit: usize,
 ) -> Vec<SignedChange> {
-    let theirs = roster.current().filter(|member| member.admitted_by == *node);
-    let records =
-        theirs.filter_map(|member| Some((member.id, replica.document(&member_path(&member.id))?)));
+    let admitted = roster.current().filter(|member| member.admitted_by == *node);
+    let records = admitted
+        .filter_map(|member| Some((member.id, replica.document(&member_path(&member.id))?)));
     let mut admissions =
         Vec::from_iter(records.filter_map(|(id, record)| admission_of(id, record).cloned()));
     admissions.sort_by_key(|change| change.stamp());

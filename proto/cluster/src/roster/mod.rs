@@ -54,6 +54,9 @@ pub use self::removal::{ALONE_MAX, is_refutation, refutation_of};
 pub use self::unadmitted::unadmitted_signers;
 pub use peerage_types::links::ADDRESSES_MAX;
 
+/// Minimum number of hex digits that select a member by its ID.
+const ID_PREFIX_MIN: usize = 4;
+
 /// A name or ID does not identify exactly one member.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ResolveError {
@@ -142,7 +145,7 @@ impl Roster {
 
     /// Returns the current members.
     pub fn current(&self) -> impl Iterator<Item = &Member> {
-        self.all().filter(|m| m.is_current())
+        self.all().filter(|member| member.is_current())
     }
 
     /// Returns the number of current members.
@@ -173,24 +176,22 @@ impl Roster {
     /// Returns the current member whose display name is `name`. Falls back to a member that was
     /// assigned `name` but displays it with a conflict suffix.
     pub fn holder_of(&self, name: &str) -> Option<&Member> {
-        let shown = self.current().find(|member| is_same_name(&member.name, name));
-        shown.or_else(|| self.current().find(|member| is_same_name(&member.given_name, name)))
+        let by_display_name = self.current().find(|member| is_same_name(&member.name, name));
+        by_display_name
+            .or_else(|| self.current().find(|member| is_same_name(&member.given_name, name)))
     }
 
     /// Returns the member that won the conflict over `member`'s assigned name. `None` if `member`
     /// has the name itself or is not a current member.
     pub fn name_conflict_winner(&self, member: &Member) -> Option<&Member> {
-        let clashes = member.is_current() && member.name != member.given_name;
-        clashes
-            .then(|| self.current().find(|other| is_same_name(&other.name, &member.given_name)))
-            .flatten()
+        if !member.is_current() || member.name == member.given_name {
+            return None;
+        }
+        self.current().find(|other| is_same_name(&other.name, &member.given_name))
     }
 
     /// Looks up a member by name, ID or ID prefix. If several share a name, the current member
     /// wins.
-    ///
-    /// # Errors
-    /// [`ResolveError`].
     pub fn resolve(&self, text: &str) -> Result<&Member, ResolveError> {
         let by_name = self
             .current()
@@ -199,15 +200,19 @@ impl Roster {
         if let Some(member) = by_name {
             return Ok(member);
         }
-        let start = text.to_ascii_lowercase();
-        let by_id = self.all().filter(|m| m.id.to_string().starts_with(&start));
-        let by_id: Vec<_> = by_id.filter(|_| text.len() >= 4).collect();
+        let prefix = text.to_ascii_lowercase();
+        let by_id: Vec<_> = self
+            .all()
+            .filter(|member| {
+                text.len() >= ID_PREFIX_MIN && member.id.to_string().starts_with(&prefix)
+            })
+            .collect();
         match by_id[..] {
             [member] => Ok(member),
             [] => Err(ResolveError::Nobody(truncate_for_error(text))),
             _ => Err(ResolveError::Ambiguous {
                 text: truncate_for_error(text),
-                candidates: by_id.iter().map(|m| m.name.clone()).collect(),
+                candidates: by_id.iter().map(|member| member.name.clone()).collect(),
             }),
         }
     }
@@ -224,6 +229,6 @@ impl Roster {
 
     /// Returns the nodes admitted with an invitation.
     pub fn admitted_with(&self, id: &InviteId) -> impl Iterator<Item = NodeId> {
-        self.members.values().filter(move |m| m.invite_used_at(id).is_some()).map(|m| m.id)
+        self.all().filter(move |member| member.invite_used_at(id).is_some()).map(|member| member.id)
     }
 }

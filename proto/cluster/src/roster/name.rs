@@ -115,9 +115,6 @@ impl fmt::Display for NodeName {
 }
 
 /// Trims and validates a cluster name.
-///
-/// # Errors
-/// [`NameError::DataCenter`].
 pub fn datacenter_name(text: &str) -> Result<String, NameError> {
     let name = text.trim();
     let fits = !name.is_empty()

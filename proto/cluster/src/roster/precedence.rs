@@ -34,7 +34,7 @@ use peerage_types::time::Hlc;
 use serde_json::{Value, json};
 
 use super::records::{ADMITTED, AGAIN, LEFT};
-use super::{Member, MembershipState, Removal, Roster, is_same_name};
+use super::{Member, MembershipState, Roster, is_same_name};
 
 /// The key in an admission's value that names the replaced member.
 const REPLACES: &str = "replaces";
@@ -53,7 +53,9 @@ pub(super) struct MemberTenure<'d> {
     pub(super) terms: Option<&'d Value>,
     /// The time of the latest admission.
     pub(super) admitted: Stamp,
+    /// When the membership began.
     pub(super) since: Hlc,
+    /// When the node got its name.
     pub(super) claim: Hlc,
     /// The change in which the node left. `None` if it never left or has been readmitted since.
     pub(super) left: Option<&'d SignedChange>,
@@ -67,35 +69,36 @@ impl<'d> MemberTenure<'d> {
         document: &'d Document,
         assigned_name: &str,
     ) -> Option<Self> {
-        let first: Vec<_> = changes_setting(document, ADMITTED)
+        let admissions: Vec<_> = changes_setting(document, ADMITTED)
             .filter(|change| change.dot.writer.node != id || is_founding(change))
             .collect();
-        let left =
+        let last_admission = admissions.last().copied();
+        let leave =
             changes_setting(document, LEFT).filter(|change| change.dot.writer.node == id).last();
 
         // Only admissions after the member's last leave count. `None` sorts before every stamp.
-        let left_at = left.map(|left| left.stamp());
-        let valid = first.iter().copied().filter(|change| Some(change.stamp()) > left_at);
-        let again: Vec<_> = changes_setting(document, AGAIN)
+        let left_at = leave.map(|leave| leave.stamp());
+        let since_leave =
+            admissions.iter().copied().filter(|change| Some(change.stamp()) > left_at);
+        let readmissions: Vec<_> = changes_setting(document, AGAIN)
             .filter(|change| change.dot.writer.node != id && Some(change.stamp()) > left_at)
             .collect();
         let admission =
-            valid.clone().next_back().or(again.first().copied()).or(first.last().copied())?;
+            since_leave.clone().next_back().or(readmissions.first().copied()).or(last_admission)?;
 
-        let stamps = valid.chain(again.iter().copied()).map(|change| change.stamp());
+        // For a node that has left there are none, and its last admission gives the times.
+        let stamps = since_leave.chain(readmissions.iter().copied()).map(|change| change.stamp());
         let earliest = stamps.clone().map(|stamp| stamp.at).min();
-        let is_out = earliest.is_none();
-        let since = earliest.or(first.last().map(|change| change.at)).unwrap_or(admission.at);
+        let since = earliest.unwrap_or(admission.at);
         let naming = changes_setting(document, "name")
             .find(|change| change.set.get("name").and_then(Value::as_str) == Some(assigned_name));
-        let named = naming.map_or(since, |change| change.at);
         Some(Self {
             admission,
-            terms: first.last().and_then(|change| change.set.get(ADMITTED)),
+            terms: last_admission.and_then(|change| change.set.get(ADMITTED)),
             admitted: stamps.max().unwrap_or(admission.stamp()),
             since,
-            claim: named.max(since),
-            left: left.filter(|_| is_out),
+            claim: naming.map_or(since, |change| change.at.max(since)),
+            left: if earliest.is_none() { leave } else { None },
         })
     }
 
@@ -125,10 +128,10 @@ pub(super) fn changes_setting<'d>(
     field: &'static str,
 ) -> impl Iterator<Item = &'d SignedChange> {
     let siblings = document.siblings(field).filter(|change| change.set.contains_key(field));
-    let mut all: Vec<_> = siblings.chain(document.quoted_changes(field)).collect();
-    all.sort_by_key(|change| (change.stamp(), change.hash()));
-    all.dedup_by_key(|change| change.hash());
-    all.into_iter()
+    let mut changes: Vec<_> = siblings.chain(document.quoted_changes(field)).collect();
+    changes.sort_by_key(|change| (change.stamp(), change.hash()));
+    changes.dedup_by_key(|change| change.hash());
+    changes.into_iter()
 }
 
 /// Lowercases a name, without allocating if it is lowercase already.
@@ -158,9 +161,9 @@ impl Roster {
         let mut claim = member.own_claim;
         let mut successor = member;
         for _ in 0..SUCCESSION_MAX {
-            let Some(before) = self.predecessor(successor) else { break };
-            claim = claim.min(before.own_claim);
-            successor = before;
+            let Some(replaced) = self.predecessor(successor) else { break };
+            claim = claim.min(replaced.own_claim);
+            successor = replaced;
         }
         claim
     }
@@ -169,14 +172,13 @@ impl Roster {
     /// written the removal immediately before the admission, so the claim of a member that was
     /// removed earlier cannot be stolen.
     fn predecessor(&self, member: &Member) -> Option<&Member> {
-        let before = self.member(&member.replaces?)?;
+        let replaced = self.member(&member.replaces?)?;
         let Dot { writer, seq } = member.admission?;
-        let is_for_it =
-            |removal: &Removal| removal.dot.writer == writer && removal.dot.seq + 1 == seq;
-        let is_for_it = before.removals.iter().any(is_for_it);
-        let is_out = matches!(before.standing, MembershipState::Removed(_));
-        let is_its_name = is_same_name(&before.given_name, &member.given_name);
-        (is_for_it && is_out && is_its_name).then_some(before)
+        let mut removal_dots = replaced.removals.iter().map(|removal| removal.dot);
+        let is_predecessor = removal_dots.any(|dot| dot.writer == writer && dot.seq + 1 == seq)
+            && matches!(replaced.standing, MembershipState::Removed(_))
+            && is_same_name(&replaced.given_name, &member.given_name);
+        is_predecessor.then_some(replaced)
     }
 
     /// Gives every name to the member with the earliest claim.
@@ -185,12 +187,14 @@ impl Roster {
             self.current().map(|member| (fold_case(&member.given_name), member.claim, member.id));
         let mut claims = Vec::from_iter(claims);
         claims.sort_unstable();
-        let later = claims.windows(2).filter(|pair| pair[0].0 == pair[1].0);
-        let later: BTreeSet<NodeId> = later.map(|pair| pair[1].2).collect();
+        let losers: BTreeSet<NodeId> = claims
+            .array_windows()
+            .filter_map(|[(earlier_name, ..), (name, _, id)]| (name == earlier_name).then_some(*id))
+            .collect();
 
         let mut renamed = Vec::new();
         for member in self.all() {
-            if later.contains(&member.id) {
+            if losers.contains(&member.id) {
                 // Valid names never contain '~', so this one cannot collide.
                 let name = format!("{}~{}", member.given_name, member.id.short());
                 if member.name != name {

@@ -128,7 +128,7 @@ impl Member {
 }
 
 impl Roster {
-    /// Returns the edit by which the member `by` votes to remove a node, for that node's
+    /// Returns the edit by which the member `voter` votes to remove a node, for that node's
     /// [`member_path`]. Also seconds a pending removal.
     pub fn removal(&self, voter: NodeId, at_ms: u64) -> Edit {
         let earlier = self.all().filter(|member| member.has_removal_vote_from(&voter)).count();
@@ -150,21 +150,20 @@ impl Roster {
             *number_uses.entry(number).or_default() += 1;
         }
 
-        let mut settled = Vec::new();
+        let mut changed = Vec::new();
         for member in self.all() {
             let is_final = self.has_final_removal(member, &number_uses);
-            let removed =
-                member.removals.first().filter(|_| is_final || !member.has_refuted_removal);
-            let standing = match (removed, &member.left) {
-                (Some(removal), _) => MembershipState::Removed(removal.asked.clone()),
-                (None, Some(ending)) => MembershipState::Left(ending.clone()),
-                (None, None) => MembershipState::Member,
+            let is_removed = is_final || !member.has_refuted_removal;
+            let standing = match (member.removals.first(), &member.left) {
+                (Some(removal), _) if is_removed => MembershipState::Removed(removal.asked.clone()),
+                (_, Some(ending)) => MembershipState::Left(ending.clone()),
+                (_, None) => MembershipState::Member,
             };
             if standing != member.standing || is_final != member.is_removal_final {
-                settled.push((member.id, standing, is_final));
+                changed.push((member.id, standing, is_final));
             }
         }
-        for (id, standing, is_final) in settled {
+        for (id, standing, is_final) in changed {
             self.update_member(&id, |member| {
                 (member.standing, member.is_removal_final) = (standing, is_final)
             });
@@ -196,23 +195,30 @@ pub(super) fn removal_proof(
     roster: &Roster,
     member: &Member,
 ) -> Vec<SignedChange> {
-    let mut others = roster.all().filter(|other| other.id != member.id && !member.is_removal_final);
-    let given: BTreeSet<_> = member.removals.iter().flat_map(Removal::solo_numbers).collect();
-    let twice = others.find_map(|other| {
-        let same = other
-            .removals
-            .iter()
-            .find(|removal| removal.solo_numbers().any(|one| given.contains(&one)))?;
-        vote_change(replica, &other.id, same)
-    });
-
-    let (known, unknown): (Vec<_>, Vec<_>) =
+    let reuse =
+        if member.is_removal_final { None } else { vote_reusing_number(replica, roster, member) };
+    // Prefer voters whose admission can be shown.
+    let (provable, unprovable): (Vec<_>, Vec<_>) =
         member.removals.iter().partition(|removal| voter_admission(replica, removal).is_some());
-    let votes = known.into_iter().chain(unknown).take(VOTES_REQUIRED);
-    let votes = votes.flat_map(|removal| {
+    let votes = provable.into_iter().chain(unprovable).take(VOTES_REQUIRED).flat_map(|removal| {
         [voter_admission(replica, removal), vote_change(replica, &member.id, removal)]
     });
-    twice.into_iter().chain(votes.flatten()).cloned().collect()
+    reuse.into_iter().chain(votes.flatten()).cloned().collect()
+}
+
+/// Returns a vote against another node that has the voter and number of a vote against `member`.
+fn vote_reusing_number<'r>(
+    replica: &'r Replica,
+    roster: &Roster,
+    member: &Member,
+) -> Option<&'r SignedChange> {
+    let numbers: BTreeSet<_> = member.removals.iter().flat_map(Removal::solo_numbers).collect();
+    roster.all().filter(|other| other.id != member.id).find_map(|other| {
+        let mut votes = other.removals.iter();
+        let vote =
+            votes.find(|vote| vote.solo_numbers().any(|number| numbers.contains(&number)))?;
+        vote_change(replica, &other.id, vote)
+    })
 }
 
 /// Returns the change that cast a vote against `node`. Of several by one member, it is the one with

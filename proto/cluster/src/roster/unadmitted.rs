@@ -15,20 +15,22 @@ use super::records::{ADMITTED, AGAIN, member_id_from_path};
 /// chain is incomplete, because the result would be unreliable.
 pub fn unadmitted_signers(replica: &Replica) -> BTreeSet<NodeId> {
     let mut admitted_by = BTreeMap::<NodeId, Vec<NodeId>>::new();
-    let mut next = Vec::new();
+    let mut to_visit = Vec::new();
     for (path, document) in replica.documents("@member/") {
         let Some(node) = member_id_from_path(path) else { continue };
         for admission in changes_setting(document, ADMITTED).chain(changes_setting(document, AGAIN))
         {
             let by = admission.dot.writer.node;
             admitted_by.entry(by).or_default().push(node);
-            next.extend(is_founding(admission).then_some(by));
+            to_visit.extend(is_founding(admission).then_some(by));
         }
     }
+
+    // Follow the admissions outwards from the founder.
     let mut admitted = BTreeSet::new();
-    while let Some(node) = next.pop() {
+    while let Some(node) = to_visit.pop() {
         admitted.insert(node);
-        next.extend(admitted_by.remove(&node).unwrap_or_default());
+        to_visit.extend(admitted_by.remove(&node).unwrap_or_default());
     }
     if !admitted.contains(&replica.node_id()) {
         return BTreeSet::new();

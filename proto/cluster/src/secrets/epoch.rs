@@ -52,11 +52,11 @@ impl Epoch<'_> {
     /// them had the key.
     fn is_safe_for_new_secrets(&self, replica: &Replica, roster: &Roster) -> bool {
         let me = replica.node_id();
-        let Some(made) = self.document.siblings(ENDED).last() else { return false };
-        let maker = made.dot.writer.node;
-        let ended_then = made.set.get(ENDED).and_then(Value::as_u64);
-        (maker == me || is_trusted(roster, &maker))
-            && ended_then.is_some_and(|ended| ended >= count_ended_memberships(roster))
+        let Some(creation) = self.document.siblings(ENDED).last() else { return false };
+        let creator = creation.dot.writer.node;
+        let ended_at_creation = creation.set.get(ENDED).and_then(Value::as_u64);
+        (creator == me || is_trusted(roster, &creator))
+            && ended_at_creation.is_some_and(|ended| ended >= count_ended_memberships(roster))
             && self.key_holders(roster).iter().all(|node| *node == me || is_trusted(roster, node))
     }
 
@@ -121,11 +121,8 @@ impl<'r> Sealer<'r> {
         value: &Value,
         rng: &mut impl CryptoRng,
     ) -> Value {
-        let key = self
-            .key
-            .take()
-            .or_else(|| self.current_key())
-            .unwrap_or_else(|| self.create_epoch(rng));
+        let existing = self.key.take().or_else(|| self.current_key());
+        let key = existing.unwrap_or_else(|| self.create_epoch(rng));
         let location = SecretLocation {
             datacenter: self.replica.datacenter(),
             path: path.as_str(),
@@ -156,22 +153,22 @@ impl<'r> Sealer<'r> {
     }
 
     fn current_key(&self) -> Option<EpochKey> {
-        let current = epochs(self.replica)
-            .filter(|epoch| epoch.is_safe_for_new_secrets(self.replica, self.roster));
-        let mut keys = current.filter_map(|epoch| epoch.key(self.replica));
-        keys.next()
+        epochs(self.replica)
+            .filter(|epoch| epoch.is_safe_for_new_secrets(self.replica, self.roster))
+            .find_map(|epoch| epoch.key(self.replica))
     }
 
     fn create_epoch(&mut self, rng: &mut impl CryptoRng) -> EpochKey {
         let key = EpochKey::random(rng);
-        let me = (self.replica.node_id(), self.replica.keyring().own().public());
-        let others = self.roster.others(me.0).filter(|node| is_trusted(self.roster, node));
+        let me = self.replica.node_id();
+        let own_key = self.replica.keyring().own().public();
+        let others = self.roster.others(me).filter(|node| is_trusted(self.roster, node));
         let others = others.filter_map(|node| Some((node, self.roster.member(&node)?.sealing?)));
         let mut edit = Edit::default();
         let ended_field = ENDED.parse().expect("a word is the name of a field");
         edit.set.insert(ended_field, count_ended_memberships(self.roster).into());
-        for (node, to) in [me].into_iter().chain(others) {
-            let wrap = key.wrap_for_node(self.replica.datacenter(), &node, &to, rng);
+        for (node, public_key) in [(me, own_key)].into_iter().chain(others) {
+            let wrap = key.wrap_for_node(self.replica.datacenter(), &node, &public_key, rng);
             edit.set.extend(wrap.map(|wrap| (key_field(&node), wrap.into())));
         }
         self.new_epoch = Some((epoch_path(&key.id()), edit));
@@ -224,14 +221,14 @@ pub fn has_secrets(replica: &Replica) -> bool {
 
 /// Returns the epochs whose keys members need.
 fn needed_epochs(replica: &Replica) -> Vec<Epoch<'_>> {
-    let mut all: Vec<Epoch<'_>> = epochs(replica).collect();
-    if all.len() > EPOCH_FILTER_THRESHOLD {
+    let mut needed: Vec<Epoch<'_>> = epochs(replica).collect();
+    if needed.len() > EPOCH_FILTER_THRESHOLD {
         let documents = replica.documents("").chain(replica.documents("@"));
         let values = documents.flat_map(|(_, document)| document.fields());
         let used: BTreeSet<EpochId> = values.filter_map(|(_, value, _)| epoch_of(value)).collect();
-        all.retain(|epoch| used.contains(&epoch.id));
+        needed.retain(|epoch| used.contains(&epoch.id));
     }
-    all
+    needed
 }
 
 /// Returns the keys that this node has and other members lack, each with its current holders.
@@ -283,8 +280,8 @@ pub fn prepare_wrap_jobs(
     let datacenter = replica.datacenter();
     let jobs = wraps.iter().filter_map(|Wrap { epoch: id, node }| {
         let epoch = Epoch { id: *id, document: replica.document(&epoch_path(id))? };
-        let to = roster.member(node).filter(|_| is_trusted(roster, node))?.sealing?;
-        Some(KeyWrapJob { datacenter, key: epoch.key(replica)?, node: *node, recipient_key: to })
+        let recipient_key = roster.member(node).filter(|_| is_trusted(roster, node))?.sealing?;
+        Some(KeyWrapJob { datacenter, key: epoch.key(replica)?, node: *node, recipient_key })
     });
     jobs.collect()
 }
@@ -339,26 +336,26 @@ pub struct SecretExposure {
 
 /// Returns the secrets that former members know, and those that no member can decrypt.
 pub fn exposed_secrets(replica: &Replica, roster: &Roster) -> Vec<SecretExposure> {
-    let mut holders_by_epoch = BTreeMap::new();
+    // For each epoch that a current member can decrypt, the former members that can too.
+    let mut former_holders = BTreeMap::new();
     for epoch in epochs(replica) {
-        let holders = epoch.key_holders(roster);
-        let is_held = holders.iter().any(|node| roster.is_current(node));
-        let gone = holders.into_iter().filter(|node| !roster.is_current(node)).collect::<Vec<_>>();
-        holders_by_epoch.insert(epoch.id, (gone, is_held));
+        let (current, former): (Vec<_>, Vec<_>) =
+            epoch.key_holders(roster).into_iter().partition(|node| roster.is_current(node));
+        if !current.is_empty() {
+            former_holders.insert(epoch.id, former);
+        }
     }
 
     let mut exposed = Vec::new();
     // Secrets are stored in the settings, user records (TOTP keys), realms and the backup schedule.
-    for (path, document) in ["", "@access/user/", "@access/realm/", "@backup/"]
-        .into_iter()
-        .flat_map(|prefix| replica.documents(prefix))
-    {
+    let prefixes = ["", "@access/user/", "@access/realm/", "@backup/"];
+    for (path, document) in prefixes.into_iter().flat_map(|prefix| replica.documents(prefix)) {
         for (field, value, _) in document.fields() {
             let Some(id) = epoch_of(value) else { continue };
-            let to = match holders_by_epoch.get(&id) {
-                Some((gone, true)) if gone.is_empty() => continue,
-                Some((gone, true)) => gone.clone(),
-                _ => Vec::new(),
+            let to = match former_holders.get(&id) {
+                Some(former) if former.is_empty() => continue,
+                Some(former) => former.clone(),
+                None => Vec::new(),
             };
             exposed.push(SecretExposure { path: path.clone(), field: field.clone(), to });
         }

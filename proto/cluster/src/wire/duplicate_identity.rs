@@ -20,7 +20,7 @@ const BYTES_MAX: usize = 256;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DuplicateIdentityProof {
     #[serde(rename = "o")]
-    own: BootId,
+    signer: BootId,
     #[serde(rename = "s")]
     signature: ByteArray<SIGNATURE_LEN>,
 }
@@ -30,14 +30,14 @@ impl DuplicateIdentityProof {
     /// `other`.
     pub fn sign(key: &Keypair, own: BootId, other: BootId) -> Self {
         let signature = ByteArray::new(key.sign(Domain::Twin, &codec::encode(&(own, other))));
-        Self { own, signature }
+        Self { signer: own, signature }
     }
 
     /// Whether this proof shows that another agent with the key of `node` started earlier and is
     /// still running. `own` identifies the agent process that received the proof.
     pub fn proves_earlier_duplicate(&self, node: NodeId, own: BootId) -> bool {
-        let payload = codec::encode(&(self.own, own));
-        self.own < own && node.verify(Domain::Twin, &payload, &self.signature).is_ok()
+        let payload = codec::encode(&(self.signer, own));
+        self.signer < own && node.verify(Domain::Twin, &payload, &self.signature).is_ok()
     }
 
     /// Encodes the proof, for use as evidence in a refusal.
@@ -82,7 +82,7 @@ mod tests {
             !DuplicateIdentityProof::sign(&key, boot_id(8, 1), own)
                 .proves_earlier_duplicate(node, own)
         );
-        let forged = DuplicateIdentityProof { own: boot_id(5, 5), ..proof };
+        let forged = DuplicateIdentityProof { signer: boot_id(5, 5), ..proof };
         assert!(!forged.proves_earlier_duplicate(node, own));
     }
 }

@@ -59,10 +59,7 @@ impl<'a> RelayMessage<'a> {
         bytes
     }
 
-    /// Decodes a message.
-    ///
-    /// # Errors
-    /// [`DecodeError`] if the input is malformed, too long or of an unknown kind.
+    /// Decodes a message. Fails if it is too long or of an unknown kind.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         super::check_len(bytes.len(), RELAY_BYTES_MAX)?;
         let (kind, rest) =
