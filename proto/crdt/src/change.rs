@@ -16,33 +16,40 @@
 //! are also kept only if re-encoding would not reproduce them.
 
 mod commit_confirm;
+mod envelope;
 mod equivocation_proof;
 mod format_0;
 mod peek;
 mod signing;
+#[cfg(test)]
+mod tests;
+mod validation;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::fmt;
 use std::sync::{Arc, OnceLock};
-use std::{fmt, mem};
 
 use peerage_types::codec::{self, DecodeError};
 use peerage_types::hash::sha256;
 use peerage_types::id::DataCenterId;
-use peerage_types::identity::{Keypair, SIGNATURE_LEN, SignatureError};
+use peerage_types::identity::{Keypair, SignatureError};
 use peerage_types::time::Hlc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use serde_bytes::{ByteArray, ByteBuf, Bytes};
+use serde_bytes::ByteArray;
 use serde_json::Value;
 
-use super::FIELDS_MAX;
 use super::commit::CommitRange;
 use super::intern::InternCache;
 use super::path::{Field, Path};
 use super::small_map::{SmallMap, SmallSet};
-use super::vector::{Dot, SEQ_MAX, Writer};
+use super::vector::{Dot, Writer};
 
 pub use commit_confirm::{PendingConfirm, TRIAL_MAX};
+use envelope::{
+    DetachedBytes, Envelope, append_encoded_change, bytes_saved_by_omitting, decode_parts,
+    encode_detached_values, encoded_size,
+};
 pub(super) use equivocation_proof::{EQUIVOCATION_FIELD, QUOTED_FIELD};
 pub use peek::UnverifiedHeader;
 pub(super) use signing::SIGNATURE_BATCH_MAX;
@@ -243,10 +250,6 @@ fn serialize_inline_values<S: Serializer>(
     let small: Vec<_> = set.iter().filter(|(_, value)| is_inline_value(value)).collect();
     serializer.collect_map(small)
 }
-
-/// The only field of a member, invitation or cluster record that may be unset. Otherwise one member
-/// could expel another by unsetting its admission, without a visible removal.
-const UNSETTABLE_FIELD: &str = "seen";
 
 /// Returns whether changes to this document are limited by [`RECORD_CHANGE_BYTES_MAX`].
 pub(super) fn is_small_record(path: &Path) -> bool {
@@ -488,38 +491,6 @@ impl SignedChange {
         Ok(change)
     }
 
-    /// Checks the limits that depend only on the change itself, and so are the same on every node.
-    pub(super) fn check_limits(&self) -> Result<(), ChangeError> {
-        check_well_formed(self)?;
-        let is_record = is_small_record(&self.path);
-        let size_max = match is_record {
-            true if self.is_equivocation_evidence() => 2 * RECORD_CHANGE_BYTES_MAX,
-            true => RECORD_CHANGE_BYTES_MAX,
-            false => CHANGE_BYTES_MAX,
-        };
-        if self.size_bytes() > size_max {
-            return Err(ChangeError::Content("it exceeds the size limit"));
-        }
-        if is_record
-            && (self.remove || self.unset.iter().any(|field| field.as_str() != UNSETTABLE_FIELD))
-        {
-            return Err(ChangeError::Content(
-                "the change tries to delete an internal record of the \
-                 cluster, or one of its fields",
-            ));
-        }
-        if self.references().count() > max_references(&self.path) {
-            return Err(ChangeError::Content("the change depends on too many other changes"));
-        }
-        if self.set.len() > FIELDS_MAX {
-            return Err(ChangeError::Content("it sets too many fields"));
-        }
-        if self.is_equivocation_evidence() && !self.has_valid_evidence() {
-            return Err(ChangeError::Content("its proof of conflicting signatures is invalid"));
-        }
-        Ok(())
-    }
-
     /// Decodes a change from local storage, which was verified before it was stored. Checks neither
     /// the signature nor the value hashes.
     pub fn decode_trusted(bytes: Arc<[u8]>) -> Result<Self, ChangeError> {
@@ -616,34 +587,6 @@ impl SignedChange {
     }
 }
 
-/// Returns the encoded size of a change in bytes, without the signature's Merkle audit path.
-fn encoded_size(body: &[u8], change: &Change) -> u32 {
-    // The size of the array header depends on the number of values. See "array format family" in
-    // the MessagePack specification.
-    let array_header = match change.detached.len() {
-        0 => 0,
-        1..16 => 1,
-        _ => 3,
-    };
-    // An omitted value still takes one byte, for its nil.
-    let values: usize = change.detached.values().map(|value| value.omittable_bytes + 1).sum();
-    let size = HEAD_BYTES + body.len() + array_header + values;
-    u32::try_from(size).expect("the bounds of a document are far less")
-}
-
-/// Size of the envelope before the body, in bytes, without the signature's Merkle audit path.
-const HEAD_BYTES: usize = 1 + 2 + SIGNATURE_LEN + 4;
-
-/// Encodes the large values that follow the body, in the order of their hashes in `change.detached`.
-fn encode_detached_values(change: &Change) -> Vec<Option<ByteBuf>> {
-    let values = change.detached.iter().map(|(field, value)| {
-        let mut bytes = Vec::with_capacity(value.omittable_bytes + 1);
-        codec::append(&mut bytes, change.set.get(field)?);
-        Some(bytes.into())
-    });
-    values.collect()
-}
-
 impl std::ops::Deref for SignedChange {
     type Target = Change;
 
@@ -658,154 +601,6 @@ impl fmt::Debug for SignedChange {
     }
 }
 
-/// The MessagePack encoding of a detached value (a large field value stored after the body), or
-/// `None` if the value was dropped after being superseded.
-type DetachedBytes<'b> = Option<&'b Bytes>;
-
-/// The signature and body of an encoded change. In the encoding they are followed by the detached
-/// values: field values larger than [`INLINE_BYTES_MAX`], of which the body holds only the hash.
-struct Envelope<'a> {
-    signature: Signature,
-    body: &'a [u8],
-}
-
-impl<'a> Envelope<'a> {
-    /// Splits an encoded change into the envelope and the remaining bytes, which encode the
-    /// detached values.
-    fn split_from_values(bytes: &'a [u8]) -> Result<(Self, &'a [u8]), ChangeError> {
-        if bytes.len() > ENCODED_BYTES_MAX {
-            return Err(ChangeError::Envelope);
-        }
-        Self::parse_prefix(bytes).ok_or(ChangeError::Envelope)
-    }
-
-    fn parse_prefix(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
-        let (&VERSION, rest) = bytes.split_first()? else { return None };
-        let (signature, rest) = Signature::parse_prefix(rest)?;
-        let (length, rest) = rest.split_first_chunk()?;
-        let (body, values) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
-        Some((Self { signature, body }, values))
-    }
-
-    /// Encodes this envelope followed by `values`.
-    fn encode_with_values(&self, values: &[DetachedBytes]) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        append_encoded_change(
-            &mut bytes,
-            &self.signature,
-            |bytes| bytes.extend_from_slice(self.body),
-            values,
-        );
-        bytes
-    }
-}
-
-/// Appends an encoded change to `bytes`.
-fn append_encoded_change(
-    bytes: &mut Vec<u8>,
-    signature: &Signature,
-    append_body: impl FnOnce(&mut Vec<u8>),
-    values: &[impl Serialize],
-) {
-    bytes.push(VERSION);
-    signature.append_to(bytes);
-    // A placeholder for the body's length, which is known only once the body is written.
-    bytes.extend_from_slice(&[0; 4]);
-    let start = bytes.len();
-    append_body(bytes);
-    let length = u32::try_from(bytes.len() - start).expect("the bounds of a document are far less");
-    bytes[start - 4..start].copy_from_slice(&length.to_be_bytes());
-    if !values.is_empty() {
-        codec::append(bytes, &values);
-    }
-}
-
-/// Decodes the body and the detached values. Returns the change and the encoding of each value, in
-/// the order of [`Change::detached`].
-fn decode_parts<'b>(
-    body: &[u8],
-    trailer: &'b [u8],
-) -> Result<(Change, Vec<DetachedBytes<'b>>), ChangeError> {
-    let mut change = codec::decode::<Change>(body, CHANGE_BYTES_MAX)?;
-    let values: Vec<DetachedBytes> =
-        if trailer.is_empty() { Vec::new() } else { codec::decode(trailer, CHANGE_BYTES_MAX)? };
-    if values.len() != change.detached.len() {
-        return Err(ChangeError::Content(
-            "the change has a different number of values than of hashes",
-        ));
-    }
-    // With a non-canonical encoding, omitting a value could make the change larger.
-    let is_canonical =
-        if values.is_empty() { trailer.is_empty() } else { codec::encodes_to(&values, trailer) };
-    if !is_canonical {
-        return Err(ChangeError::Content("the change's values are not in canonical encoding"));
-    }
-    if change.detached.keys().any(|field| change.set.contains_key(field)) {
-        return Err(ChangeError::Content("it sets one field twice"));
-    }
-
-    // Add the detached values to the inline ones.
-    let mut set = Vec::with_capacity(change.set.len() + values.len());
-    set.extend(mem::take(&mut change.set));
-    for ((field, detached), value) in change.detached.iter_mut().zip(&values) {
-        if let Some(value) = value {
-            detached.omittable_bytes = bytes_saved_by_omitting(value.len());
-            set.push((field.clone(), codec::decode(value, CHANGE_BYTES_MAX)?));
-        }
-    }
-    change.set = set.into_iter().collect();
-    check_well_formed(&change)?;
-    Ok((change, values))
-}
-
-/// Checks that the content of a change is well-formed.
-fn check_well_formed(change: &Change) -> Result<(), ChangeError> {
-    if !has_valid_context(change) {
-        return Err(ChangeError::Content(
-            "the change has an invalid list of the changes that precede it",
-        ));
-    }
-    if change.dot.seq == 0 || change.dot.seq > SEQ_MAX {
-        return Err(ChangeError::Content("its sequence number is out of range"));
-    }
-    if change.before.is_some() != (change.dot.seq > 1) {
-        return Err(ChangeError::Content(
-            "the change does not link correctly to its writer's previous change",
-        ));
-    }
-    if change.commit.is_some_and(|commit| !commit.is_valid_for(change.dot.seq)) {
-        return Err(ChangeError::Content(
-            "the change has an invalid position within its transaction",
-        ));
-    }
-    if change.at.wall_ms() > WALL_MS_MAX {
-        return Err(ChangeError::Content("its time is after the year 9999"));
-    }
-    if change.set.values().any(|value| codec::json_depth(value) > codec::JSON_DEPTH_MAX) {
-        return Err(ChangeError::Content("a value is nested too deeply"));
-    }
-    match change.trial.as_ref().and_then(|trial| trial.validation_error(change)) {
-        Some(fault) => Err(ChangeError::Content(fault)),
-        None => Ok(()),
-    }
-}
-
-/// Returns whether the causal context is valid: it covers only touched fields, references only
-/// earlier changes of its own writer, and lists each writer once, in sorted order.
-fn has_valid_context(change: &Change) -> bool {
-    let mut contexts =
-        change.based_on.values().chain([&change.removals_seen]).chain(&change.takes_over);
-    let is_sorted = contexts.all(|dots| dots.is_sorted_by(|a, b| a.writer < b.writer));
-    let covers_only_touched_fields = change.remove
-        || change.based_on.keys().all(|field| {
-            change.set.contains_key(field)
-                || change.detached.contains_key(field)
-                || change.unset.contains(field)
-        });
-    let references_own_future = change.references().any(|dot| dot.covers(&change.dot));
-    is_sorted && covers_only_touched_fields && !references_own_future
-}
-
 /// Hashes a body as a Merkle tree leaf. The 0 prefix distinguishes leaves from inner nodes (RFC
 /// 6962).
 fn body_hash(body: &[u8]) -> Hash {
@@ -818,192 +613,4 @@ fn truncate_hash(hash: &Hash) -> ChangeHash {
 
 fn value_hash(value: &[u8]) -> ByteArray<32> {
     ByteArray::new(sha256(&[value]))
-}
-
-/// Returns the bytes saved by omitting a value of this length: the value and its header, minus one
-/// byte for the nil that replaces them. See "bin format family" in the MessagePack specification.
-fn bytes_saved_by_omitting(length: usize) -> usize {
-    let header = match length {
-        0..0x100 => 2,
-        0x100..0x1_0000 => 3,
-        _ => 5,
-    };
-    header + length - 1
-}
-
-#[cfg(test)]
-mod tests {
-    use peerage_types::id::NodeId;
-    use proptest::prelude::*;
-    use serde_json::json;
-
-    use super::*;
-
-    pub(super) fn sample_change(key: &Keypair) -> Change {
-        Change {
-            datacenter: DataCenterId([9; 16]),
-            dot: Dot { writer: Writer { node: key.node_id(), incarnation: 5 }, seq: 3 },
-            before: Some(ByteArray::new([7; 16])),
-            at: Hlc::at(1_700_000_000_000),
-            path: "storage/nas1".parse().unwrap(),
-            set: [
-                ("server".parse().unwrap(), json!({"host": "10.0.0.9", "ports": [1, 2]})),
-                ("export".parse().unwrap(), json!("/srv/".repeat(20))),
-            ]
-            .into(),
-            detached: SmallMap::default(),
-            unset: ["old".parse().unwrap()].into(),
-            remove: false,
-            based_on: SmallMap::default(),
-            removals_seen: Box::default(),
-            takes_over: None,
-            commit: None,
-            trial: None,
-            actor: Arc::new(Actor { who: "root".into(), via: "socket".into() }),
-        }
-    }
-
-    #[test]
-    fn change_round_trips_and_detects_tampering() {
-        let key = Keypair::from_seed([1; 32]);
-        let signed = SignedChange::sign(sample_change(&key), &key);
-        let read = SignedChange::verify(signed.bytes()).unwrap();
-        assert_eq!(*read, *signed);
-        assert!(read.0.bytes.is_none() && signed.0.bytes.is_none(), "a change is kept once");
-        for at in 0..signed.bytes().len() {
-            let mut bytes = signed.bytes().to_vec();
-            bytes[at] ^= 0x20;
-            assert!(SignedChange::verify(bytes.into()).is_err(), "byte {at}");
-        }
-    }
-
-    #[test]
-    fn unknown_fields_are_preserved() {
-        #[derive(Serialize)]
-        struct Newer {
-            #[serde(flatten)]
-            change: Change,
-            colour: &'static str,
-        }
-        let key = Keypair::from_seed([1; 32]);
-        let mut change = sample_change(&key);
-        change.set = change.set.into_iter().filter(|(_, value)| value.is_object()).collect();
-        let body = codec::encode(&Newer { change: change.clone(), colour: "blue" });
-        let hashes = [body_hash(&body)];
-        let mut signature = Signature::sign_batch(&key, change.datacenter, &change.dot, &hashes);
-        let signature = signature.pop().unwrap();
-        let bytes: Arc<[u8]> = Envelope { signature, body: &body }.encode_with_values(&[]).into();
-        let read = SignedChange::verify(bytes.clone()).unwrap();
-        assert_eq!(*read, change);
-        assert_eq!(read.bytes(), bytes);
-        assert_eq!(
-            read.size_bytes(),
-            bytes.len(),
-            "or a flood of such fields would count for nothing"
-        );
-    }
-
-    /// The golden file holds two changes that were signed together, one per line, as hex.
-    #[test]
-    fn encoding_matches_golden_file() {
-        let key = Keypair::from_seed([1; 32]);
-        let first = SignedChange::unsigned(sample_change(&key));
-        let named = Dot { writer: Writer { node: NodeId([2; 32]), incarnation: 6 }, seq: 4 };
-        let second = SignedChange::unsigned(Change {
-            dot: Dot { seq: first.dot.seq + 1, ..first.dot },
-            before: Some(first.hash()),
-            set: SmallMap::default(),
-            unset: SmallSet::default(),
-            remove: true,
-            based_on: [("old".parse().unwrap(), Box::from([named]))].into_iter().collect(),
-            removals_seen: Box::from([named]),
-            takes_over: Some(Box::default()),
-            commit: Some((3, 4).into()),
-            ..sample_change(&key)
-        });
-        let changes = [first, second];
-        sign_all(&changes, &key);
-        let written =
-            changes.each_ref().map(|change| data_encoding::HEXLOWER.encode(&change.bytes()));
-        let golden: Vec<&str> = include_str!("golden/changes.hex").lines().collect();
-        assert!(golden == written, "now:\n{}", written.join("\n"));
-        for (line, change) in golden.into_iter().zip(&changes) {
-            let bytes = data_encoding::HEXLOWER.decode(line.as_bytes()).unwrap();
-            let read = SignedChange::verify(bytes.into()).unwrap();
-            assert_eq!(*read, **change);
-        }
-    }
-
-    #[test]
-    fn signed_but_malformed_change_is_rejected() {
-        let key = Keypair::from_seed([1; 32]);
-        let mut late = sample_change(&key);
-        late.at = Hlc(u64::MAX);
-        let mut last = sample_change(&key);
-        last.dot.seq = u64::MAX;
-        let mut none = sample_change(&key);
-        none.dot.seq = 0;
-        let mut other = sample_change(&key);
-        other.commit = Some((4, 5).into());
-        for change in [late, last, none, other] {
-            let bytes = SignedChange::sign(change, &key).bytes();
-            assert!(matches!(SignedChange::verify(bytes), Err(ChangeError::Content(_))));
-        }
-    }
-
-    #[test]
-    fn abridged_change_still_verifies() {
-        let key = Keypair::from_seed([1; 32]);
-        let whole = SignedChange::sign(sample_change(&key), &key);
-        let small: Field = "server".parse().unwrap();
-        let large: Field = "export".parse().unwrap();
-        let weight = whole.omittable_bytes(&large);
-        assert!(weight > 100 && whole.omittable_bytes(&small) == 0);
-        let abridged = whole.without_values(&[small.clone(), large.clone()].into());
-        assert_eq!(abridged.bytes().len() + weight, whole.bytes().len());
-        assert_eq!(abridged.omittable_bytes(&large), 0);
-        let read = SignedChange::verify(abridged.bytes()).unwrap();
-        assert_eq!(*read, *abridged);
-        assert!(read.set.contains_key(&small), "a small value stays");
-        assert_eq!(read.omitted_fields().collect::<Vec<_>>(), [&large]);
-        assert_eq!(read.touched_fields().count(), whole.touched_fields().count());
-        let again = abridged.without_values(&[large].into());
-        assert_eq!(again.bytes(), abridged.bytes());
-    }
-
-    #[test]
-    fn size_bytes_matches_encoded_length() {
-        let key = Keypair::from_seed([1; 32]);
-        for (count, length) in [(0, 0), (1, 70), (15, 300), (16, 70), (40, 20_000)] {
-            let mut change = sample_change(&key);
-            change.set = (0..count)
-                .map(|n| (format!("f{n}").parse().unwrap(), json!("x".repeat(length))))
-                .collect();
-            let whole = SignedChange::sign(change, &key);
-            assert_eq!(whole.size_bytes(), whole.bytes().len(), "{count}");
-            let some = whole.detached.keys().take(3).cloned().collect();
-            let abridged = whole.without_values(&some);
-            assert_eq!(abridged.size_bytes(), abridged.bytes().len(), "{count}");
-        }
-    }
-
-    #[test]
-    fn unsigned_values_are_rejected() {
-        let key = Keypair::from_seed([1; 32]);
-        let whole = SignedChange::sign(sample_change(&key), &key);
-        let bytes = whole.bytes();
-        let (envelope, _) = Envelope::split_from_values(&bytes).unwrap();
-        let other = codec::encode(&json!("other"));
-        for values in [vec![Some(Bytes::new(&other))], vec![], vec![None, None]] {
-            let bytes = envelope.encode_with_values(&values).into();
-            assert!(matches!(SignedChange::verify(bytes), Err(ChangeError::Content(_))));
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn arbitrary_bytes_are_rejected(bytes in prop::collection::vec(any::<u8>(), 0..600)) {
-            prop_assert!(SignedChange::verify(bytes.into()).is_err());
-        }
-    }
 }

@@ -15,11 +15,14 @@
 //! restarts.
 
 mod commit_confirm;
+mod conflict;
+mod eviction;
+mod merge;
 mod stable;
+mod time_travel;
 mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::mem;
 
 use peerage_types::codec::json_bytes;
 use serde_json::Value;
@@ -34,6 +37,8 @@ use super::small_map::SmallMap;
 use super::vector::{Dot, Writer, hex_digest};
 
 pub use commit_confirm::{ActiveTrial, TrialMode};
+pub use conflict::{Conflict, ConflictSide};
+pub(super) use eviction::Evictable;
 pub use undo::UndoPlan;
 
 /// Maximum number of fields that a document removal lists in its causal context, when the full
@@ -51,53 +56,6 @@ const MEMBER_FIELDS: [&str; 4] = ["admitted", "again", QUOTED_FIELD, EQUIVOCATIO
 pub(super) fn is_terminal(path: &Path, field: &Field) -> bool {
     path.is_reserved() && ENDING_FIELDS.contains(&field.as_str())
         || path.is_member_record() && MEMBER_FIELDS.contains(&field.as_str())
-}
-
-/// One side of a conflict: a change and its value for the field.
-#[derive(Debug, Clone)]
-pub struct ConflictSide {
-    /// The whole change, since the value may only make sense together with its other fields.
-    pub change: SignedChange,
-    /// The value that the change sets; `None` if it deletes the field.
-    pub value: Option<Value>,
-}
-
-/// Concurrent writes of different values to one field.
-#[derive(Debug, Clone)]
-pub struct Conflict {
-    /// The field.
-    pub field: Field,
-    /// The side that provides the current value on all nodes.
-    pub winner: ConflictSide,
-    /// The other sides, newest first.
-    pub losers: Vec<ConflictSide>,
-}
-
-/// History that can be evicted to free space.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Evictable {
-    /// A fully superseded change.
-    Whole(Stamp),
-    /// The superseded values of a partly superseded change.
-    Part(Stamp),
-}
-
-impl Evictable {
-    fn from_tracked_change(tracked: &TrackedChange) -> Option<Self> {
-        let stamp = tracked.change.stamp();
-        if tracked.is_superseded() {
-            return Some(Self::Whole(stamp));
-        }
-        tracked.can_be_abridged().then_some(Self::Part(stamp))
-    }
-}
-
-/// What merging one change did to a document.
-pub(super) struct MergeEffects {
-    /// The changes that have become fully or partly evictable.
-    pub(super) evictable: Vec<Evictable>,
-    /// Whether the set of removals changed, which can affect every field.
-    removals_changed: bool,
 }
 
 /// The merged state of all changes to one path.
@@ -134,150 +92,6 @@ pub struct Document {
 }
 
 impl Document {
-    /// Merges a new change. Returns the changes that have become fully or partly evictable,
-    /// including the new one if it arrives already superseded.
-    ///
-    /// `seen_seq` returns the sequence number up to which all of a writer's changes have arrived.
-    pub(super) fn merge(
-        &mut self,
-        change: SignedChange,
-        seen_seq: &dyn Fn(&Writer) -> u64,
-    ) -> Vec<Evictable> {
-        let effects = self.merge_without_refresh(change.clone(), seen_seq);
-        if effects.removals_changed {
-            self.refresh_all_fields();
-        } else {
-            let fields = change.set.keys().chain(&change.unset).chain(change.based_on.keys());
-            for field in BTreeSet::from_iter(fields) {
-                self.refresh_field(field);
-            }
-        }
-        effects.evictable
-    }
-
-    /// Like [`merge`](Self::merge), for bulk loading: call
-    /// [`refresh_all_fields`](Self::refresh_all_fields) after the last change.
-    pub(super) fn merge_without_refresh(
-        &mut self,
-        change: SignedChange,
-        seen_seq: &dyn Fn(&Writer) -> u64,
-    ) -> MergeEffects {
-        let stamp = change.stamp();
-        self.add_to_history(change.clone());
-        self.has_unresolved |= change.references().any(|dot| seen_seq(&dot.writer) < dot.seq);
-        self.add_to_field_registers(&change);
-
-        // Supersede the writes that the change has seen.
-        let mut affected = vec![stamp];
-        for (field, seen) in &change.based_on {
-            if !is_terminal(&change.path, field) {
-                let register = self.fields.get_or_insert_default(field);
-                let kind = RegisterKind::Field(field);
-                let superseded = register.supersede_siblings(&change, seen, kind, seen_seq);
-                self.unmark_siblings(superseded, Some(field), &mut affected);
-            }
-        }
-
-        // A removal joins both removal registers, and replaces earlier tombstones.
-        if change.remove {
-            if self.removals.insert_unless_superseded(&change, RegisterKind::Removals) {
-                self.mark_as_sibling(stamp, None);
-            }
-            let kind = RegisterKind::Tombstones;
-            if self.tombstones.insert_unless_superseded(&change, kind) {
-                self.mark_as_sibling(stamp, None);
-            }
-            let seen = change.replaced_removals();
-            let superseded = self.tombstones.supersede_siblings(&change, seen, kind, seen_seq);
-            self.unmark_siblings(superseded, None, &mut affected);
-        }
-
-        // The removals that the change has seen no longer conflict with live fields.
-        let mut removals_changed = change.remove;
-        if !change.removals_seen.is_empty() {
-            let seen = &change.removals_seen;
-            let kind = RegisterKind::Removals;
-            let superseded = self.removals.supersede_siblings(&change, seen, kind, seen_seq);
-            removals_changed |= !superseded.is_empty();
-            self.unmark_siblings(superseded, None, &mut affected);
-        }
-
-        affected.sort_unstable();
-        affected.dedup();
-        let tracked = affected.iter().filter_map(|stamp| self.history.get(stamp));
-        let evictable = tracked.filter_map(Evictable::from_tracked_change).collect();
-        MergeEffects { evictable, removals_changed }
-    }
-
-    /// Makes `change` a sibling of each field that it writes, unless it is superseded there.
-    fn add_to_field_registers(&mut self, change: &SignedChange) {
-        for field in change.set.keys().chain(&change.unset) {
-            let is_added = if is_terminal(&change.path, field) {
-                change.set.contains_key(field)
-                    && self.fields.get_or_insert_default(field).insert_terminal(change)
-            } else {
-                let register = self.fields.get_or_insert_default(field);
-                register.insert_unless_superseded(change, RegisterKind::Field(field))
-            };
-            if is_added {
-                self.mark_as_sibling(change.stamp(), Some(field));
-            }
-        }
-    }
-
-    /// Returns whether a change references others that have not arrived.
-    pub(super) fn has_unresolved_references(&self) -> bool {
-        self.has_unresolved
-    }
-
-    /// Returns whether a change references changes of `writer` that have not arrived.
-    pub(super) fn has_unresolved_references_to(&self, writer: &Writer) -> bool {
-        let mut registers = self.fields.values().chain([&*self.removals, &*self.tombstones]);
-        self.has_unresolved
-            && registers.any(|register| register.has_unresolved_references_to(writer))
-    }
-
-    /// Resolves the causal references that were waiting for missing changes. `seen_seq` returns the
-    /// sequence number up to which all of a writer's changes have arrived.
-    pub(super) fn resolve_references(&mut self, seen_seq: &dyn Fn(&Writer) -> u64) {
-        if !mem::take(&mut self.has_unresolved) {
-            return;
-        }
-        let fields = self.fields.iter_mut().map(|(_, register)| register);
-        let removals = [&mut self.removals, &mut self.tombstones].into_iter();
-        let removals = removals
-            .filter(|register| register.has_unresolved_references())
-            .map(|register| &mut **register);
-        for register in fields.chain(removals) {
-            register.resolve_references(seen_seq);
-            self.has_unresolved |= register.has_unresolved_references();
-        }
-    }
-
-    /// Recomputes the cached state of all fields.
-    pub(super) fn refresh_all_fields(&mut self) {
-        for field in Vec::from_iter(self.fields.keys().cloned()) {
-            self.refresh_field(&field);
-        }
-    }
-
-    /// Recomputes a field's cached size and conflict state.
-    fn refresh_field(&mut self, field: &Field) {
-        let Some(register) = self.fields.get(field) else { return };
-        let has_conflict = self.field_conflict(field, register).is_some();
-        let bytes =
-            self.value_and_change(field).map_or(0, |(value, _)| field_json_bytes(field, value));
-        let Some(register) = self.fields.get_mut(field) else { return };
-        let old_bytes = mem::replace(&mut register.json_bytes, bytes);
-        self.live_fields = self.live_fields + u32::from(bytes > 0) - u32::from(old_bytes > 0);
-        self.live_json_bytes = self.live_json_bytes + bytes as usize - old_bytes as usize;
-        if has_conflict {
-            self.conflicted_fields.insert(field.clone(), ());
-        } else {
-            self.conflicted_fields.remove(field);
-        }
-    }
-
     /// Returns whether all values that `change` omits are already superseded. Otherwise the change
     /// must not be merged, because that would lose a live value.
     pub(super) fn supersedes_omitted_values(&self, change: &SignedChange) -> bool {
@@ -289,75 +103,9 @@ impl Document {
         register.is_some_and(|register| register.has_seen(change, RegisterKind::Field(field)))
     }
 
-    /// Adds a change to the history. It counts as superseded until a register accepts it as a
-    /// current value.
-    fn add_to_history(&mut self, change: SignedChange) {
-        self.has_trials |= change.trial.is_some();
-        let stamp = change.stamp();
-        let tracked = TrackedChange::new(change);
-        self.sizes += tracked.sizes();
-        self.history.insert(stamp, tracked);
-        self.superseded.insert(stamp, ());
-    }
-
-    /// Records that a change became a sibling of `field`, or of a removal register if `field` is
-    /// `None`.
-    fn mark_as_sibling(&mut self, stamp: Stamp, field: Option<&Field>) {
-        self.update_history_entry(stamp, |tracked| tracked.add_register_ref(field));
-    }
-
-    /// Records that these changes are no longer siblings of `field`, or of a removal register if
-    /// `field` is `None`. Adds them to `affected`.
-    fn unmark_siblings(
-        &mut self,
-        superseded: Vec<Stamp>,
-        field: Option<&Field>,
-        affected: &mut Vec<Stamp>,
-    ) {
-        for stamp in &superseded {
-            self.update_history_entry(*stamp, |tracked| tracked.remove_register_ref(field));
-        }
-        affected.extend(superseded);
-    }
-
-    fn update_history_entry(&mut self, stamp: Stamp, update: impl FnOnce(&mut TrackedChange)) {
-        let Some(tracked) = self.history.get_mut(&stamp) else { return };
-        let was_superseded = tracked.is_superseded();
-        self.sizes -= tracked.sizes();
-        update(tracked);
-        self.sizes += tracked.sizes();
-        if was_superseded && !tracked.is_superseded() {
-            self.tag = self.tag.wrapping_add(tracked.change.fingerprint());
-            self.superseded.remove(&stamp);
-        } else if !was_superseded && tracked.is_superseded() {
-            self.tag = self.tag.wrapping_sub(tracked.change.fingerprint());
-            self.superseded.insert(stamp, ());
-        }
-    }
-
     /// Returns the storage used by this document's changes.
     pub(super) fn sizes(&self) -> Sizes {
         self.sizes
-    }
-
-    /// Returns how many live bytes `change` would free, assuming that it supersedes all changes to
-    /// the fields that it touches.
-    pub(super) fn bytes_freed_by(&self, change: &Change) -> usize {
-        let only_unset = change.unset.iter().filter(|field| !change.set.contains_key(*field));
-        let mut overwritten: BTreeMap<Stamp, Vec<&Field>> = BTreeMap::new();
-        for field in change.set.keys().chain(only_unset) {
-            if !is_terminal(&change.path, field) {
-                for sibling in self.siblings(field.as_str()) {
-                    overwritten.entry(sibling.stamp()).or_default().push(field);
-                }
-            }
-        }
-        overwritten
-            .iter()
-            .filter_map(|(stamp, fields)| {
-                Some(self.history.get(stamp)?.bytes_freed_by_overwriting(fields))
-            })
-            .sum()
     }
 
     /// Returns whether the causal context of `change` covers all current writes to the fields that
@@ -372,51 +120,6 @@ impl Document {
 
     fn field_was_seen_by(&self, field: &Field, change: &Change) -> bool {
         self.siblings(field.as_str()).all(|sibling| change.is_based_on(field, &sibling.dot))
-    }
-
-    /// Returns whether a write to `fields` would resolve a conflict: a field has several siblings,
-    /// or a removal conflicts with the live fields.
-    pub(super) fn is_contested<'a>(&self, mut fields: impl Iterator<Item = &'a Field>) -> bool {
-        (!self.removals.siblings().is_empty() && self.exists())
-            || fields.any(|field| self.siblings(field.as_str()).count() > 1)
-    }
-
-    /// Evicts a fully superseded change. Returns `false` if there is no such change.
-    pub(super) fn evict_change(&mut self, stamp: Stamp, dot: Dot) -> bool {
-        let Some(tracked) = self.history.get(&stamp) else { return false };
-        if tracked.change.dot != dot || !tracked.is_superseded() {
-            return false;
-        }
-        self.sizes -= tracked.sizes();
-        self.history.remove(&stamp);
-        self.superseded.remove(&stamp);
-        true
-    }
-
-    /// Drops the superseded values from a partly superseded change. Returns the abridged change if
-    /// any value was dropped.
-    pub(super) fn drop_superseded_values(
-        &mut self,
-        stamp: Stamp,
-        dot: Dot,
-    ) -> Option<SignedChange> {
-        let tracked = self.history.get(&stamp)?;
-        if tracked.change.dot != dot || !tracked.can_be_abridged() {
-            return None;
-        }
-        let superseded = tracked.change.set.keys().filter(|field| !self.has_sibling(field, &dot));
-        let abridged = tracked.change.without_values(&superseded.cloned().collect());
-        self.update_history_entry(stamp, |tracked| tracked.replace_with_abridged(abridged.clone()));
-        for field in abridged.touched_fields() {
-            if let Some(register) = self.fields.get_mut(field) {
-                register.replace_with_abridged(&abridged);
-            }
-        }
-        if abridged.remove {
-            self.removals.replace_with_abridged(&abridged);
-            self.tombstones.replace_with_abridged(&abridged);
-        }
-        Some(abridged)
     }
 
     /// Returns the live fields, each with its value and the change that set it.
@@ -522,24 +225,6 @@ impl Document {
             && (!self.removals.has_seen(change, RegisterKind::Removals)
                 || !self.tombstones.has_seen(change, RegisterKind::Tombstones));
         affects_field || is_new_removal
-    }
-
-    /// Rebuilds the document without the change `dot`. `seen_seq` returns the sequence number up to
-    /// which all of a writer's changes have arrived.
-    pub(super) fn without_change(&self, dot: &Dot, seen_seq: &dyn Fn(&Writer) -> u64) -> Self {
-        let mut document = Self::default();
-        for change in self.changes().filter(|change| change.dot != *dot) {
-            document.merge_without_refresh(change.clone(), &|_| 0);
-        }
-        document.resolve_references(seen_seq);
-        document.refresh_all_fields();
-        document.copy_trial_expiry(self);
-        document
-    }
-
-    /// Returns all history that can be evicted.
-    pub(super) fn evictable_history(&self) -> Vec<Evictable> {
-        self.history.values().filter_map(Evictable::from_tracked_change).collect()
     }
 
     /// Returns the fingerprint on which the [`tag`](Self::tag) is based.
@@ -662,161 +347,6 @@ impl Document {
         }
     }
 
-    /// Returns the fields that have concurrent writes with different values.
-    pub fn conflicts(&self) -> Vec<Conflict> {
-        let registers =
-            self.conflicted_fields.keys().filter_map(|field| self.fields.get_key_value(field));
-        registers.filter_map(|(field, register)| self.field_conflict(field, register)).collect()
-    }
-
-    /// Returns whether any field has a conflict.
-    pub(super) fn has_conflicts(&self) -> bool {
-        !self.conflicted_fields.is_empty()
-    }
-
-    fn field_conflict(&self, field: &Field, register: &Register) -> Option<Conflict> {
-        let siblings = register.siblings();
-        let removals = self.removals.siblings();
-        let latest = siblings.last()?;
-        if is_terminal(&latest.path, field) {
-            return None;
-        }
-        let hiding_removal = self.hiding_removal(latest);
-        if siblings.len() == 1 && hiding_removal.is_none() && removals.is_empty() {
-            return None;
-        }
-
-        let winner = match self.winning_change(field, register) {
-            Some(winning) => self.conflict_side(winning, field),
-            // No write wins, because a concurrent removal of the document hides them all.
-            None => ConflictSide { value: None, change: hiding_removal?.clone() },
-        };
-        let losing_writes = siblings
-            .iter()
-            .rev()
-            .filter(|change| !self.is_expired_trial(change) && change.dot != winner.change.dot)
-            .map(|change| self.conflict_side(change, field));
-        let losing_removals = removals
-            .iter()
-            .rev()
-            .map(|change| ConflictSide { value: None, change: change.clone() });
-        let losers: Vec<ConflictSide> = losing_writes
-            .chain(losing_removals)
-            .filter(|side| side.value != winner.value)
-            .collect();
-        (!losers.is_empty()).then(|| Conflict { field: field.clone(), winner, losers })
-    }
-
-    fn conflict_side(&self, change: &SignedChange, field: &Field) -> ConflictSide {
-        ConflictSide { value: self.effective_value(change, field).cloned(), change: change.clone() }
-    }
-
-    /// Returns a field whose value just after the given change can no longer be determined, because
-    /// the value is omitted or a later change references an evicted one. Returns `None` if all
-    /// values are known, or if no change has this stamp.
-    pub fn forgotten_as_of(&self, stamp_text: &str) -> Option<&Field> {
-        let (past, later) = self.split_history_at(self.find_by_stamp(stamp_text)?);
-        self.unknown_fields(&past, &later).pop_first()
-    }
-
-    /// Reconstructs the document at `at_ms` (milliseconds since the Unix epoch) from the stored
-    /// changes. Also returns the fields whose value at that time is unknown, which includes any
-    /// touched by a future-dated change. `trials` selects how trials pending at that time are
-    /// treated.
-    pub fn at_time(
-        &self,
-        at_ms: u64,
-        now_ms: u64,
-        trials: TrialMode,
-    ) -> (BTreeMap<Field, Value>, BTreeSet<&Field>) {
-        let (past, later): (Vec<_>, Vec<_>) =
-            self.changes().partition(|change| change.at.wall_ms() <= at_ms);
-        let values = replay(&past, trials.expiry_cutoff_ms(at_ms));
-        let mut unknown = self.unknown_fields(&past, &later);
-        let future_dated = self.changes().filter(|change| change.at.wall_ms() > now_ms);
-        unknown.extend(future_dated.flat_map(|change| change.touched_fields()));
-        (values, unknown)
-    }
-
-    /// Returns the fields whose value after the `past` changes cannot be determined.
-    fn unknown_fields<'d>(
-        &self,
-        past: &[&'d SignedChange],
-        later: &[&'d SignedChange],
-    ) -> BTreeSet<&'d Field> {
-        let stored_dots: BTreeSet<Dot> = self.changes().map(|change| change.dot).collect();
-        let mut unknown = BTreeSet::new();
-        for change in past {
-            if change.remove {
-                unknown.clear();
-            }
-            unknown
-                .retain(|field| !change.set.contains_key(*field) && !change.unset.contains(*field));
-            unknown.extend(change.omitted_fields());
-        }
-        // A field is also unknown if a later change references an evicted change that none of the
-        // `past` changes superseded. The evicted change might have held the field's value at that
-        // time.
-        for (field, dots) in later.iter().flat_map(|change| &change.based_on) {
-            let mut evicted = dots.iter().filter(|dot| !stored_dots.contains(dot));
-            if evicted.any(|dot| !past.iter().any(|change| change.is_based_on(field, dot))) {
-                unknown.insert(field);
-            }
-        }
-        unknown
-    }
-
-    /// Reconstructs the field values just after the given change, for `revert`. Uses only the
-    /// stored changes; see [`forgotten_as_of`](Self::forgotten_as_of). Returns `None` if no change
-    /// has this stamp. `trials` selects how trials pending at that time are treated.
-    pub fn as_of(&self, stamp_text: &str, trials: TrialMode) -> Option<BTreeMap<Field, Value>> {
-        let until = self.find_by_stamp(stamp_text)?;
-        let (past, _) = self.split_history_at(until);
-        Some(replay(&past, trials.expiry_cutoff_ms(until.at.wall_ms())))
-    }
-
-    /// Returns the change whose stamp is displayed as `stamp_text`.
-    fn find_by_stamp(&self, stamp_text: &str) -> Option<&SignedChange> {
-        self.changes().find(|change| change.stamp().to_string() == stamp_text)
-    }
-
-    /// Splits the history into the changes up to and including `until`, and those after it. Causal
-    /// order comes first, and concurrent changes are ordered by stamp.
-    fn split_history_at(&self, until: &SignedChange) -> (Vec<&SignedChange>, Vec<&SignedChange>) {
-        self.changes().partition(|change| {
-            let is_earlier = change.stamp() <= until.stamp() && !change.has_seen(&until.dot);
-            change.dot == until.dot || until.has_seen(&change.dot) || is_earlier
-        })
-    }
-
-    /// Evicts superseded changes, oldest first, always keeping the newest `keep`. A change is
-    /// evicted if `can_evict` allows it, and it is older than `before_ms` or the document's
-    /// changes exceed `bytes_max`. Returns the evicted changes.
-    pub(super) fn prune_history(
-        &mut self,
-        keep: usize,
-        before_ms: u64,
-        bytes_max: usize,
-        can_evict: impl Fn(&Dot) -> bool,
-    ) -> Vec<SignedChange> {
-        let mut excess = self.superseded.len().saturating_sub(keep);
-        let mut size = self.sizes.total();
-        let mut evicted = Vec::new();
-        for stamp in self.superseded.keys() {
-            let Some(tracked) = self.history.get(stamp) else { continue };
-            if excess == 0 || (stamp.at.wall_ms() >= before_ms && size <= bytes_max) {
-                break;
-            }
-            if can_evict(&tracked.change.dot) {
-                excess -= 1;
-                size -= tracked.sizes().total();
-                evicted.push(tracked.change.clone());
-            }
-        }
-        evicted.retain(|change| self.evict_change(change.stamp(), change.dot));
-        evicted
-    }
-
     /// Returns the document's own copy of a field name, if any stored change touches that field.
     pub fn field(&self, name: &Field) -> Option<&Field> {
         self.fields.get_key_value(name).map(|(field, _)| field)
@@ -897,16 +427,6 @@ impl Change {
     fn has_seen(&self, dot: &Dot) -> bool {
         self.based_on.values().flatten().any(|seen| seen.covers(dot)) || self.has_seen_removal(dot)
     }
-}
-
-/// Returns the field values that `changes` alone produce, once the trials due at `cutoff_ms` expire.
-fn replay(changes: &[&SignedChange], cutoff_ms: u64) -> BTreeMap<Field, Value> {
-    let mut document = Document::default();
-    for &change in changes {
-        document.merge(change.clone(), &|_| u64::MAX);
-    }
-    document.end_trials(cutoff_ms);
-    document.fields().map(|(field, value, _)| (field.clone(), value.clone())).collect()
 }
 
 /// Returns the JSON size of a field including its name. Documents are far smaller than 4 GB.

@@ -15,9 +15,9 @@ use peerage_types::time::Hlc;
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::validation::check_well_formed;
 use super::{
-    Actor, CHANGE_BYTES_MAX, Change, ChangeError, ChangeHash, SignedChange, VERSION,
-    check_well_formed, sign_all,
+    Actor, CHANGE_BYTES_MAX, Change, ChangeError, ChangeHash, SignedChange, VERSION, sign_all,
 };
 use crate::path::{Path, to_nfc};
 use crate::small_map::SmallMap;

@@ -2,6 +2,7 @@
 //! supersedes the changes that its writer had seen, regardless of clocks.
 
 use peerage_types::time::Hlc;
+use peerage_types::time::Now;
 use serde_json::json;
 
 use super::laws::{

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use peerage_types::time::Now;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use peerage_types::time::Now;
 use proptest::prelude::*;
 use serde_json::json;
 
@@ -10,6 +11,7 @@ use super::laws::{
     DC, arbitrary_steps_with_trials, load_replica, node_key, render_state, run_steps,
     set_field_edit, set_text_edit, test_actor, test_field, test_path, time_at_ms,
 };
+use crate::sync::ProvenVector;
 use crate::*;
 
 /// Size of a large test value, in bytes.
