@@ -23,9 +23,7 @@ impl Agent {
             tags: self.node_and_guest_labels().tags_of_node(&id).to_vec(),
         })
     }
-}
 
-impl Agent {
     pub(in crate::api) async fn tag_guest(
         &self,
         caller: &Caller,
@@ -36,10 +34,9 @@ impl Agent {
         // Look up the guest, but require it to exist only when tags are added: tags can still be
         // removed from a deleted guest.
         let node_guests = self.guests.fetch_guests(&[id]).await.remove(&id);
-        let listed =
-            node_guests.as_ref().and_then(|node_guests| node_guests.inventory.guest(&guest));
-        if let Some(tag) =
-            remove.iter().find(|tag| listed.is_some_and(|listed| listed.tags.contains(tag)))
+        let listed = node_guests.as_ref().and_then(|known| known.inventory.guest(&guest));
+        if let Some(listed) = listed
+            && let Some(tag) = remove.iter().find(|tag| listed.tags.contains(tag))
         {
             let message = format!("the tag {tag} of this guest is set by {engine}");
             return Err(refused_error(message).hint("remove the tag in that engine"));
@@ -49,15 +46,14 @@ impl Agent {
             return Err(ApiError::new(ErrorCode::NotFound, message)
                 .hint("`peerage guest list` lists the guests"));
         }
+
         self.update_tags(caller, id, Some(guest.clone()), add, remove).await?;
         let policy = self.sign_in.rights().policy();
         let hosts = policy.access.pve_hosts().hosts_of(&id, engine, &guest.key);
         let tags = self.node_and_guest_labels().tags_across(&hosts, engine, &guest.key);
         Ok(Tagged { name: format!("{}/{guest}", self.node_name(&id)), tags })
     }
-}
 
-impl Agent {
     pub(super) fn node_name(&self, node: &NodeId) -> String {
         self.sign_in.rights().policy().roster.name_of(node)
     }
@@ -97,9 +93,8 @@ impl Agent {
             }
 
             let rules = TagRules::of(replica, &views.marks);
-            if let Some(tag) =
-                add.iter().chain(&remove).find(|tag| !may_use_reserved && rules.is_reserved(tag))
-            {
+            let mut changed = add.iter().chain(&remove);
+            if !may_use_reserved && let Some(tag) = changed.find(|tag| rules.is_reserved(tag)) {
                 let message = format!(
                     "adding or removing the tag {tag} requires the privilege dc.modify on /"
                 );

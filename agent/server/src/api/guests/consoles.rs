@@ -34,34 +34,24 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval at which the privileges for an open console are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+const CANCEL_EFFECT: &str = "the console is closed, and its command is ended";
+
 impl Serve<ListConsoles> for Agent {
     async fn serve(&self, caller: &Caller, request: ListConsoles) -> ApiResult<Vec<GuestConsole>> {
-        authorize(
-            &self.sign_in.rights().policy(),
-            caller,
-            Privilege::GuestAudit.on(request.resource()),
-        )?;
-        match self.resolve_target(&request.node)? {
-            Target::Here => {
-                let _permit = self.diagnosis_permits.acquire().await;
-                self.guests
-                    .list_consoles(&GuestKey { engine: request.engine, key: request.key })
-                    .await
-            }
-            Target::There(other) => {
-                let request = ListConsoles { node: other.id.to_string(), ..request };
-                self.ask(caller, other, &request).await
-            }
+        let policy = self.sign_in.rights().policy();
+        authorize(&policy, caller, Privilege::GuestAudit.on(request.resource()))?;
+        if let Target::There(other) = self.resolve_target(&request.node)? {
+            let request = ListConsoles { node: other.id.to_string(), ..request };
+            return self.ask(caller, other, &request).await;
         }
+        let _permit = self.diagnosis_permits.acquire().await;
+        self.guests.list_consoles(&GuestKey { engine: request.engine, key: request.key }).await
     }
 }
 
 impl Serve<OpenGuestConsole> for Agent {
-    async fn serve(
-        &self,
-        caller: &Caller,
-        OpenGuestConsole { node, engine, key }: OpenGuestConsole,
-    ) -> ApiResult<DuplexReply> {
+    async fn serve(&self, caller: &Caller, request: OpenGuestConsole) -> ApiResult<DuplexReply> {
+        let OpenGuestConsole { node, engine, key } = request;
         self.prepare_console(caller, &node, Some(GuestKey { engine, key }))
     }
 }
@@ -112,6 +102,7 @@ struct ConsoleSession {
     node_id: String,
     /// `None` for the node's own shell.
     guest: Option<GuestKey>,
+    /// Whether the console gives access to the host, so that it needs `node.shell` too.
     has_host_access: AtomicBool,
 }
 
@@ -132,31 +123,14 @@ impl ConsoleSession {
             self.require(Privilege::GuestAudit.on(guest))?;
         }
         if self.has_host_access.load(Ordering::Relaxed) {
-            self.require_host_access()
-        } else {
-            Ok(())
+            self.require_host_access()?;
         }
+        Ok(())
     }
 
-    async fn run(self, mut client: DuplexClient, other: Option<OtherNode>) -> Option<Control> {
-        let end = async {
-            let request = read_request(&mut client).await?;
-            self.authorize()?;
-            match other {
-                Some(other) => self.forward(client, other, request).await,
-                None => {
-                    let socket = client.socket.clone();
-                    let end = self.open_here(client, request).await;
-                    if let Some(node) =
-                        self.departure().filter(|_| !matches!(end, Ok(RelayEnd::Client(_))))
-                    {
-                        socket.send(Control::Moved { node: node.to_string() }).await;
-                    }
-                    end
-                }
-            }
-        };
-        match end.await.unwrap_or_else(RelayEnd::Error) {
+    /// Runs the console, and returns the last message for the client.
+    async fn run(self, client: DuplexClient, other: Option<OtherNode>) -> Option<Control> {
+        match self.open(client, other).await.unwrap_or_else(RelayEnd::Error) {
             RelayEnd::Exit(code) => Some(Control::Exit { code }),
             RelayEnd::Error(error) => Some(Control::Error(error)),
             RelayEnd::Client(SocketError::Protocol(error)) => {
@@ -164,6 +138,28 @@ impl ConsoleSession {
             }
             RelayEnd::Client(_) | RelayEnd::Upstream(_) => None,
         }
+    }
+
+    /// Waits for the client's request, and then relays the console until it ends.
+    async fn open(
+        &self,
+        mut client: DuplexClient,
+        other: Option<OtherNode>,
+    ) -> ApiResult<RelayEnd> {
+        let request = read_request(&mut client).await?;
+        self.authorize()?;
+        if let Some(other) = other {
+            return self.forward(client, other, request).await;
+        }
+
+        let socket = client.socket.clone();
+        let end = self.open_here(client, request).await;
+        if let Some(node) = self.departure()
+            && !matches!(end, Ok(RelayEnd::Client(_)))
+        {
+            socket.send(Control::Moved { node: node.to_string() }).await;
+        }
+        end
     }
 
     /// Returns the node to which the guest has just migrated.
@@ -183,19 +179,12 @@ impl ConsoleSession {
         let name = other.name.clone();
         let upstream = match self.guest.clone() {
             Some(GuestKey { engine, key }) => {
-                agent
-                    .open_duplex(
-                        caller,
-                        other,
-                        &OpenGuestConsole { node, engine, key },
-                        Traffic::Interactive,
-                    )
-                    .await?
+                let operation = OpenGuestConsole { node, engine, key };
+                agent.open_duplex(caller, other, &operation, Traffic::Interactive).await?
             }
             None => {
-                agent
-                    .open_duplex(caller, other, &OpenNodeShell { node }, Traffic::Interactive)
-                    .await?
+                let operation = OpenNodeShell { node };
+                agent.open_duplex(caller, other, &operation, Traffic::Interactive).await?
             }
         };
         upstream.send(Control::Open(request)).await;
@@ -227,29 +216,23 @@ impl ConsoleSession {
                 let (name, target) =
                     agent.guests.find_console(guest, request.console, may_access_host).await?;
                 let action = if has_command { "guest.exec" } else { "guest.console" };
-                (
-                    TaskRecord::new(action, &name, format!("guest/{}/{}", guest.engine, guest.key)),
-                    target,
-                )
+                let subject = format!("guest/{}/{}", guest.engine, guest.key);
+                (TaskRecord::new(action, &name, subject), target)
             }
             None => {
                 let action = if has_command { "node.exec" } else { "node.shell" };
-                (
-                    TaskRecord::new(action, &agent.node.name(), format!("node/{}", self.node_id)),
-                    ConsoleTarget::Host,
-                )
+                let subject = format!("node/{}", self.node_id);
+                (TaskRecord::new(action, &agent.node.name(), subject), ConsoleTarget::Host)
             }
         };
+
         let privilege =
             if self.guest.is_some() { Privilege::GuestConsole } else { Privilege::NodeShell };
         let record = record.by(&agent.caller_label(&self.caller));
-        let spec = JobSpec::cancellable(
-            record,
-            privilege,
-            "the console is closed, and its command is ended",
-        );
+        let spec = JobSpec::cancellable(record, privilege, CANCEL_EFFECT);
         let job = agent.jobs().begin(spec.owned_by(&self.caller));
-        let end = async {
+
+        let session = async {
             let socket =
                 agent.guests.helper().open_console(target, request).await.map_err(console_error)?;
             let upstream = MessageSocket::new(socket, Role::Client).await;
@@ -261,7 +244,8 @@ impl ConsoleSession {
                 end => Ok(end),
             }
         };
-        let end = end.await.unwrap_or_else(RelayEnd::Error);
+        let end = session.await.unwrap_or_else(RelayEnd::Error);
+
         let (status, text) = task_result(&end, has_command);
         let is_cancelled = job.is_cancelled() && matches!(end, RelayEnd::Error(_));
         job.end(if is_cancelled { TaskStatus::Interrupted } else { status }, &text);
@@ -287,10 +271,12 @@ impl ConsoleSession {
         let on_upstream_control = |control: &mut Control| {
             if let Control::Opened { task, host_access } = control {
                 self.has_host_access.fetch_or(*host_access, Ordering::Relaxed);
-                task_id.inspect(|id| (*id).clone_into(task));
+                if let Some(id) = task_id {
+                    id.clone_into(task);
+                }
             }
         };
-        let withdrawn = async {
+        let access_revoked = async {
             loop {
                 sleep(CHECK_INTERVAL).await;
                 self.authorize()?;
@@ -300,7 +286,7 @@ impl ConsoleSession {
             end = relay(&client.socket, &upstream, on_client_control, on_upstream_control) => end,
             error = client.interrupted => return Err(error),
             () = cancelled => return Err(refused_error("the console's task was cancelled")),
-            error = withdrawn => return error,
+            error = access_revoked => return error,
         };
         // A client that closes in order can open the same serial port again at once.
         if end == RelayEnd::Client(SocketError::Closed) {

@@ -40,30 +40,27 @@ impl Agent {
         if request.mark_only {
             let before = self.node_and_guest_labels().maintenance(&node).cloned();
             let phase = before.as_ref().map_or(Phase::Marked, |before| before.phase);
-            let maintenance = Maintenance::in_phase(
-                before,
-                phase,
-                (&self.caller_label(caller), &request.reason),
-                self.now_ms(),
-            );
-            return self
-                .set_maintenance_mark(caller, node, Some(maintenance), request.dry_run)
-                .await;
+            let user = self.caller_label(caller);
+            let mark =
+                Maintenance::in_phase(before, phase, (&user, &request.reason), self.now_ms());
+            return self.set_maintenance_mark(caller, node, Some(mark), request.dry_run).await;
         }
         if node != membership.me {
             let request = DrainNode { node: node.to_string(), ..request };
             return self.forward_to_node(caller, node, &request).await;
         }
+
         let drains = self.guests.drains.clone();
         let mut plan = self.authorize_plan(caller, drains.plan_drain(&membership).await)?;
         if request.dry_run {
-            let migrated = match request.migrate {
-                true => self.guests.plan_departures(&membership, &mut plan).await,
-                false => Vec::new(),
-            };
+            let mut migrated = Vec::new();
+            if request.migrate {
+                migrated = self.guests.plan_departures(&membership, &mut plan).await;
+            }
             return Ok(DrainReport { migrated, ..plan });
         }
-        let migrating = request.migrate.then(|| self.guests.clone());
+
+        let migrator = request.migrate.then(|| self.guests.clone());
         let drain = Drain {
             membership,
             actor: caller.actor(),
@@ -79,14 +76,11 @@ impl Agent {
                 maintenance: agent.node_and_guest_labels().maintenance(&node).cloned(),
                 ..plan.clone()
             };
-            if let Some(guests) = &migrating {
+            if let Some(guests) = &migrator {
                 guests.mark_departures(&drain.membership, &mut initial_report);
             }
-            describe_job(
-                drains.start_drain(drain, plan, permit, migrating),
-                detach.then_some(initial_report),
-            )
-            .await
+            let job = drains.start_drain(drain, plan, permit, migrator);
+            describe_job(job, detach.then_some(initial_report)).await
         })
         .await
     }
@@ -104,18 +98,19 @@ impl Serve<ResumeNode> for Agent {
             let request = ResumeNode { node: node.to_string(), ..request };
             return self.forward_to_node(caller, node, &request).await;
         }
+
         let drains = self.guests.drains.clone();
         let mut plan = drains.plan_resume(&membership);
-        let away = self.guests.plan_returns(&membership, request.migrate).await;
-        plan.steps.extend(away.clone());
+        let return_steps = self.guests.plan_returns(&membership, request.migrate).await;
+        plan.steps.extend(return_steps.clone());
         let plan = self.authorize_plan(caller, plan)?;
-        let away = Vec::from_iter(away.into_iter().filter(|step| plan.steps.contains(step)));
+        let return_steps =
+            Vec::from_iter(return_steps.into_iter().filter(|step| plan.steps.contains(step)));
         if request.dry_run {
-            return Ok(DrainReport {
-                migrated: away.into_iter().map(|step| step.key).collect(),
-                ..plan
-            });
+            let migrated = return_steps.into_iter().map(|step| step.key).collect();
+            return Ok(DrainReport { migrated, ..plan });
         }
+
         let drain = Drain {
             membership,
             actor: caller.actor(),
@@ -124,15 +119,16 @@ impl Serve<ResumeNode> for Agent {
             timeout: None,
         };
         let job = drains.start_resume(drain, request.migrate.then(|| self.guests.clone()));
-        let mut details = describe_job(job, request.detach.then_some(plan)).await?;
+        let mut report = describe_job(job, request.detach.then_some(plan)).await?;
         if !request.migrate && !request.detach {
-            details.steps.extend(away);
+            report.steps.extend(return_steps);
         }
-        Ok(details)
+        Ok(report)
     }
 }
 
-/// Returns a job's task with `plan`, or without one waits for its report.
+/// Returns the report of a job. A detached request passes its `plan`, which is returned at once.
+/// Any other request waits for the job to end.
 async fn describe_job(
     job: JobWaiter<DrainReport>,
     plan: Option<DrainReport>,
@@ -157,13 +153,8 @@ impl Agent {
             let message = "a request that only sets or clears the mark cannot migrate guests";
             return Err(bad_request(message));
         }
-        if migrate
-            && !is_allowed_everywhere(
-                &self.sign_in.rights().policy(),
-                caller,
-                Privilege::GuestMigrate,
-            )
-        {
+        let policy = self.sign_in.rights().policy();
+        if migrate && !is_allowed_everywhere(&policy, caller, Privilege::GuestMigrate) {
             return Err(ApiError::new(
                 ErrorCode::Forbidden,
                 "migrating the guests of a node requires the privilege guest.migrate on /",
@@ -207,13 +198,13 @@ impl Agent {
         node: NodeId,
         request: &O,
     ) -> ApiResult<Output<O>> {
-        let there = self.call_node_by_id(caller, node).await.map_err(|error| match error.code {
+        let call = self.call_node_by_id(caller, node).await.map_err(|error| match error.code {
             ErrorCode::NodeUnreachable => error.hint(
                 "--mark-only sets or clears the maintenance mark without contacting the node",
             ),
             _ => error,
         });
-        let report = there?.request(request).await?;
+        let report = call?.request(request).await?;
         self.guests.refresh(node);
         Ok(report)
     }
@@ -228,38 +219,32 @@ impl Agent {
     ) -> ApiResult<DrainReport> {
         let name = self.node_name(&node);
         let marks = self.node_and_guest_labels();
-        let forgotten =
-            marks.stopped(&node).iter().filter(|_| mark.is_none()).map(|stopped| DrainStep {
+        let mut steps = Vec::new();
+        if mark.is_none() {
+            let message = "the drain stopped this guest, but resuming the node will not start it";
+            steps.extend(marks.stopped(&node).iter().map(|stopped| DrainStep {
                 engine: stopped.guest.engine,
                 key: stopped.guest.key.clone(),
                 name: stopped.name.clone(),
                 outcome: StepOutcome::Left,
-                message: "the drain stopped this guest, but resuming the node will not start it"
-                    .to_owned(),
-            });
-        let steps = forgotten.collect();
+                message: message.to_owned(),
+            }));
+        }
 
         if !dry_run && mark.as_ref() != self.node_and_guest_labels().maintenance(&node) {
-            let edit =
-                mark.as_ref().map_or_else(|| Maintenance::end(&node), |mark| mark.edit(&node));
-            self.commit_locally(caller, |_, _, _| Ok(vec![edit])).await?;
-            let words = if mark.is_some() {
-                "was marked as in maintenance"
-            } else {
-                "is out of maintenance"
+            let (edit, words) = match &mark {
+                Some(mark) => (mark.edit(&node), "was marked as in maintenance"),
+                None => (Maintenance::end(&node), "is out of maintenance"),
             };
+            self.commit_locally(caller, |_, _, _| Ok(vec![edit])).await?;
             let message = format!("{name} {words}, by {}", self.caller_label(caller));
-            self.node.events().publish(
-                FeedEvent::local_observation("maintenance", &name, message),
-                self.now_ms(),
-            );
+            let event = FeedEvent::local_observation("maintenance", &name, message);
+            self.node.events().publish(event, self.now_ms());
         }
 
         let maintenance = self.node_and_guest_labels().maintenance(&node).cloned();
-        self.authorize_plan(
-            caller,
-            DrainReport { node: name, maintenance, steps, ..DrainReport::default() },
-        )
+        let report = DrainReport { node: name, maintenance, steps, ..DrainReport::default() };
+        self.authorize_plan(caller, report)
     }
 }
 

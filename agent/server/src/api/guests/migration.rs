@@ -48,6 +48,7 @@ impl Serve<MigrateGuest> for Agent {
             return started.map_err(|error| self.suggest_recovery(error, source, request.engine));
         }
 
+        // Authorize the guest, the storage and the bandwidth.
         let visibility = self.visibility_filter(caller);
         visibility.authorize(AUDIT.on(request.resource()))?;
         let MigrateGuest { engine, key, storage, bwlimit, dry_run, .. } = request;
@@ -65,6 +66,7 @@ impl Serve<MigrateGuest> for Agent {
         }
         let bwlimit = visibility.authorize_bwlimit(bwlimit, settings.migration.bwlimit)?;
 
+        // Check the named target, or else the nodes to which the caller may move the guest.
         let name = guest.name.clone();
         let may_pass_devices =
             |node: &NodeId| visibility.authorize_passthrough(&node.to_string(), &key).is_ok();
@@ -82,11 +84,8 @@ impl Serve<MigrateGuest> for Agent {
             Some(target) => {
                 visibility.authorize_arrival(&target, engine, &key)?;
                 let checks = self.vms.check_migration(&order).await;
-                vec![MigrationCandidate {
-                    node: membership.roster().name_of(&target),
-                    id: target.to_string(),
-                    checks,
-                }]
+                let node = membership.roster().name_of(&target);
+                vec![MigrationCandidate { node, id: target.to_string(), checks }]
             }
             None => {
                 let is_permitted =
@@ -96,6 +95,7 @@ impl Serve<MigrateGuest> for Agent {
             }
         };
 
+        // Migrate to the first candidate that passes all checks.
         let chosen = candidates.iter().find(|candidate| candidate.checks.failure().is_none());
         let task = if dry_run {
             None
@@ -137,12 +137,10 @@ impl Serve<ListMigrations> for Agent {
                         list.migrations.retain(|migration| migration.node_id == member.id);
                         migrations.extend(list.migrations);
                     }
-                    Err(_) => {
-                        let requirement = AUDIT.on(Resource::Node(&member.id));
-                        if visibility.is_allowed(requirement) {
-                            missing.push(member.name);
-                        }
+                    Err(_) if visibility.is_allowed(AUDIT.on(Resource::Node(&member.id))) => {
+                        missing.push(member.name);
                     }
+                    Err(_) => {}
                 }
             }
         }

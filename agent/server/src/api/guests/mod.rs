@@ -1,10 +1,13 @@
-//! The operations on guests, tags and maintenance.
+//! Handlers for the operations on guests.
+//!
+//! The loose files serve the guests of every engine. `vms` serves those that peerage itself manages,
+//! and `images` the files from which they are created.
 
 mod actions;
 mod consoles;
 mod engine_actions;
 mod images;
-pub(super) mod maintenance;
+mod maintenance;
 mod migration;
 mod power;
 mod query;

@@ -33,8 +33,7 @@ impl Serve<PowerGuest> for Agent {
         let call = self.call(caller, node).await;
         let call = call.map_err(|error| self.suggest_recovery(error, id, request.engine))?;
         self.publish_sent_event(id, &action);
-        let powered =
-            self.forward_power::<PowerGuest>(caller, (id, call), request, &action).await?;
+        let powered = self.forward_power::<PowerGuest>(caller, id, call, request, &action).await?;
         self.guests.refresh(id);
         Ok(powered)
     }
@@ -53,7 +52,7 @@ impl Serve<StartPowerTask> for Agent {
         let call = self.call(caller, node).await;
         let call = call.map_err(|error| self.suggest_recovery(error, id, request.engine))?;
         let started =
-            self.forward_power::<StartPowerTask>(caller, (id, call), request, &action).await;
+            self.forward_power::<StartPowerTask>(caller, id, call, request, &action).await;
         if !started.as_ref().is_err_and(|error| error.code == ErrorCode::NotFound) {
             self.publish_sent_event(id, &action);
         }
@@ -78,26 +77,21 @@ impl Agent {
             return Err(bad_request(message));
         }
         let guest = GuestKey { engine: request.engine, key: request.key.clone() };
-        Ok(PowerRequest {
-            guest,
-            action: request.action,
-            timeout,
-            operation,
-            by: self.caller_label(caller),
-        })
+        let by = self.caller_label(caller);
+        Ok(PowerRequest { guest, action: request.action, timeout, operation, by })
     }
 
     fn publish_sent_event(&self, node: NodeId, request: &PowerRequest) {
         let PowerRequest { guest, action, operation, by, .. } = request;
         let name = &self.node_name(&node);
-        let data = json!({"id": node, "engine": guest.engine, "key": guest.key, "operation": operation, "step": "sent"});
-        let sent = FeedEvent::local_observation(
-            "guest-power",
-            name,
-            format!(
-                "{name}/{guest}: {by} requested to {action} it; the request was sent to {name}"
-            ),
+        let data = json!({
+            "id": node, "engine": guest.engine, "key": guest.key,
+            "operation": operation, "step": "sent",
+        });
+        let message = format!(
+            "{name}/{guest}: {by} requested to {action} it; the request was sent to {name}"
         );
+        let sent = FeedEvent::local_observation("guest-power", name, message);
         self.node.events().publish(FeedEvent { data, ..sent }, self.now_ms());
     }
 
@@ -106,7 +100,8 @@ impl Agent {
     async fn forward_power<O: RemoteOperation + From<PowerGuest>>(
         &self,
         caller: &Caller,
-        (node, call): (NodeId, OutgoingCall),
+        node: NodeId,
+        call: OutgoingCall,
         request: PowerGuest,
         PowerRequest { operation, .. }: &PowerRequest,
     ) -> ApiResult<Output<O>> {

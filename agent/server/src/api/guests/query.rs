@@ -18,7 +18,7 @@ use peerage_types::id::NodeId;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::api::calls::Target as Where;
+use crate::api::calls::Target as CallTarget;
 use crate::api::{Agent, ItemStream, Lazy, List, Serve, StreamLimits, StreamStep, members};
 
 /// Estimated size of one guest in a response, in bytes.
@@ -31,9 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(20);
 
 impl Serve<ListGuests> for Agent {
     async fn serve(&self, caller: &Caller, request: ListGuests) -> ApiResult<List<Guest>> {
-        Ok(List::from_vec(
-            self.visible_guests(caller, &self.parse_selector(&request.target)?).await,
-        ))
+        let target = self.parse_selector(&request.target)?;
+        Ok(List::from_vec(self.visible_guests(caller, &target).await))
     }
 }
 
@@ -45,9 +44,9 @@ impl Serve<GetTree> for Agent {
                 branch.guests = Vec::new();
             }
         }
-        let held = tree.iter().map(branch_bytes).sum();
+        let total_bytes = tree.iter().map(branch_bytes).sum();
         let branches = tree.into_iter().map(|branch| Lazy::new(branch_bytes(&branch), || branch));
-        Ok(List::new(held, branches))
+        Ok(List::new(total_bytes, branches))
     }
 }
 
@@ -56,11 +55,8 @@ fn branch_bytes(branch: &Branch) -> usize {
 }
 
 impl Serve<GetGuest> for Agent {
-    async fn serve(
-        &self,
-        caller: &Caller,
-        GetGuest { node, engine, key }: GetGuest,
-    ) -> ApiResult<GuestDetail> {
+    async fn serve(&self, caller: &Caller, request: GetGuest) -> ApiResult<GuestDetail> {
+        let GetGuest { node, engine, key } = request;
         let key = GuestKey { engine, key };
         let id = self.locate_guest(self.resolve_node_id(&node)?, &key).await;
         let target = self.parse_selector(&format!("node:{id}"))?;
@@ -69,10 +65,7 @@ impl Serve<GetGuest> for Agent {
             self.guests.detail(id, key.clone())
         );
 
-        let missing = || {
-            ApiError::new(ErrorCode::NotFound, format!("no guest {key} is known on {node}"))
-                .hint("`peerage guest list` lists the guests")
-        };
+        let missing = || unknown_guest_error(&key, &node);
         let Branch { name, engines, guests, .. } = tree.into_iter().next().ok_or_else(missing)?;
         let guest = guests
             .into_iter()
@@ -91,43 +84,42 @@ impl Serve<GetGuest> for Agent {
         });
         let status =
             engines.iter().find(|status| (status.engine, status.user) == (engine, listed.user));
-        let samples = detail.samples.iter();
+        let samples = detail.samples.iter().map(|sample| Sample {
+            cpu_percent: sample.cpu_percent(),
+            memory_bytes: sample.memory_bytes(),
+        });
         Ok(GuestDetail {
             path: format!("/nodes/{name}/guests/{engine}/{}", key.key),
             trouble: status.and_then(|status| status.error_message(&name)),
             effects: effects.into(),
-            samples: samples
-                .map(|sample| Sample {
-                    cpu_percent: sample.cpu_percent(),
-                    memory_bytes: sample.memory_bytes(),
-                })
-                .collect(),
+            samples: samples.collect(),
             events: detail.history,
             guest,
         })
     }
 }
 
+pub(super) fn unknown_guest_error(key: &GuestKey, node: &str) -> ApiError {
+    ApiError::new(ErrorCode::NotFound, format!("no guest {key} is known on {node}"))
+        .hint("`peerage guest list` lists the guests")
+}
+
 impl Agent {
     /// Returns `node`, or the node to which its guest has migrated, so that links keep working.
     async fn locate_guest(&self, node: NodeId, guest: &GuestKey) -> NodeId {
-        let hosts = self.sign_in.rights().policy().access.pve_hosts().hosts_of(
-            &node,
-            guest.engine,
-            &guest.key,
-        );
+        let policy = self.sign_in.rights().policy();
+        let hosts = policy.access.pve_hosts().hosts_of(&node, guest.engine, &guest.key);
         if !guest.engine.is_manageable(&guest.key) || hosts.len() == 1 {
             return node;
         }
 
-        let all = self.guests.fetch_guests(&hosts).await;
-        // The last known list of a node that is down may be from before the migration.
-        let ranked = hosts.iter().filter_map(|host| {
-            let known = all.get(host)?;
-            known.inventory.guest(guest)?;
-            Some((known.age.is_some(), *host))
+        let inventories = self.guests.fetch_guests(&hosts).await;
+        let mut holders = hosts;
+        holders.retain(|host| {
+            inventories.get(host).is_some_and(|known| known.inventory.guest(guest).is_some())
         });
-        ranked.min_by_key(|(is_stale, _)| *is_stale).map_or(node, |(_, host)| host)
+        // The last known list of a node that is down may be from before the migration.
+        holders.into_iter().min_by_key(|host| inventories[host].age.is_some()).unwrap_or(node)
     }
 }
 
@@ -157,31 +149,26 @@ impl Serve<WatchGuests> for Agent {
 impl Serve<WhoHas> for Agent {
     async fn serve(&self, caller: &Caller, WhoHas { what }: WhoHas) -> ApiResult<List<Holder>> {
         let what = what.trim();
-        let address = what
-            .trim_matches(['[', ']'])
-            .parse::<IpAddr>()
-            .ok()
-            .map(|address| address.to_canonical().to_string());
-        let address = address.or_else(|| mac(what));
+        let address = match what.trim_matches(['[', ']']).parse::<IpAddr>() {
+            Ok(ip) => Some(ip.to_canonical().to_string()),
+            Err(_) => mac(what),
+        };
         // Replace spaces and commas with a wildcard, because a selector treats them as separators.
         let pattern = what.replace(|c: char| c == ',' || c.is_whitespace(), "?");
         let name = Target::of_guests(&format!("name:{pattern}"))?;
-        let guests =
-            self.visible_guests(caller, &Target::default()).await.into_iter().filter(|guest| {
-                match &address {
-                    Some(address) => {
-                        guest.addresses.contains(address) || guest.macs.contains(address)
-                    }
-                    None => name.matches(guest) || guest.id == what,
-                }
-            });
+
+        let mut guests = self.visible_guests(caller, &Target::default()).await;
+        guests.retain(|guest| match &address {
+            Some(address) => guest.addresses.contains(address) || guest.macs.contains(address),
+            None => name.matches(guest) || guest.id == what,
+        });
 
         let known = self.guests.known_inventories();
         let nodes = members::list_members(&self.node).into_iter().filter(|member| match &address {
             _ if member.state.is_gone() => false,
             Some(address) => {
-                let has_mac = known.iter().any(|(node, guest)| {
-                    guest.macs.contains(address) && node.to_string() == member.id
+                let has_mac = known.iter().any(|(node, inventory)| {
+                    inventory.macs.contains(address) && node.to_string() == member.id
                 });
                 let mut endpoints = member.addresses.iter().chain(&member.seen_at);
                 has_mac || endpoints.any(|endpoint| host_of(endpoint) == Some(address))
@@ -191,7 +178,7 @@ impl Serve<WhoHas> for Agent {
 
         let nodes =
             nodes.map(|member| Holder { node: member.name, node_id: member.id, guest: None });
-        let guests = guests.map(|guest| Holder {
+        let guests = guests.into_iter().map(|guest| Holder {
             node: guest.node.clone(),
             node_id: guest.node_id.clone(),
             guest: Some(guest),
@@ -201,7 +188,7 @@ impl Serve<WhoHas> for Agent {
 }
 
 /// Returns the host of `HOST:PORT`, without the brackets of an IPv6 address.
-fn host_of(endpoint: &str) -> Option<&str> {
+pub(super) fn host_of(endpoint: &str) -> Option<&str> {
     let (host, _) = endpoint.rsplit_once(':')?;
     Some(host.trim_matches(['[', ']']))
 }
@@ -210,8 +197,8 @@ impl Agent {
     /// Resolves a node name or ID to the node's ID.
     pub(in crate::api) fn resolve_node_id(&self, node: &str) -> ApiResult<NodeId> {
         Ok(match self.resolve_target(node)? {
-            Where::Here => self.node.id(),
-            Where::There(other) => other.id,
+            CallTarget::Here => self.node.id(),
+            CallTarget::There(other) => other.id,
         })
     }
 
@@ -220,13 +207,11 @@ impl Agent {
         caller: &Caller,
         target: &Target,
     ) -> Vec<Guest> {
-        self.fetch_guest_tree(caller, target)
-            .await
-            .into_iter()
-            .flat_map(|branch| branch.guests)
-            .collect()
+        let tree = self.fetch_guest_tree(caller, target).await;
+        tree.into_iter().flat_map(|branch| branch.guests).collect()
     }
 
+    /// Sends all guests, and then each change. Returns once the receiver is dropped.
     async fn stream_guest_changes(
         &self,
         caller: &Caller,
@@ -242,24 +227,21 @@ impl Agent {
             let mut changes = Vec::new();
             for guest in self.visible_guests(caller, target).await {
                 let key = (guest.node_id.clone(), guest.engine, guest.key.clone());
-                if !before.remove(&key).is_some_and(|before| guest.is_unchanged_from(&before)) {
+                let previous = before.remove(&key);
+                if previous.is_none_or(|previous| !guest.is_unchanged_from(&previous)) {
                     changes.push(GuestChange { gone: false, guest: guest.clone() });
                 }
                 reported.insert(key, guest);
             }
-            for change in changes
-                .into_iter()
-                .chain(before.into_values().map(|guest| GuestChange { gone: true, guest }))
-            {
+            changes.extend(before.into_values().map(|guest| GuestChange { gone: true, guest }));
+
+            for change in changes {
                 count += 1;
-                steps
-                    .send(StreamStep {
-                        id: count.to_string(),
-                        told: Some(StreamEntry::Item(Lazy::from_value(change))),
-                    })
-                    .await
-                    .ok()?;
+                let entry = StreamEntry::Item(Lazy::from_value(change));
+                steps.send(StreamStep { id: count.to_string(), told: Some(entry) }).await.ok()?;
             }
+
+            // A timeout only means that it is time to poll.
             let _ = timeout(POLL_INTERVAL, changes_watcher.next()).await;
             // Lengthen the delay with the number of guests, because every iteration spends a few
             // microseconds per guest.

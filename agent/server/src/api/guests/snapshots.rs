@@ -28,12 +28,8 @@ impl Serve<AddSnapshot> for Agent {
             return self.ask(caller, other, &request).await;
         }
         let AddSnapshot { engine, key, snapshot: name, description, memory, .. } = request;
-        self.change_snapshots(
-            caller,
-            GuestKey { engine, key },
-            SnapshotChange::Add { name, description, memory },
-        )
-        .await
+        let change = SnapshotChange::Add { name, description, memory };
+        self.change_snapshots(caller, GuestKey { engine, key }, change).await
     }
 }
 

@@ -11,11 +11,13 @@ use peerage_api::target::Target;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guests::NodeGuests;
 use peerage_host::clock::rfc3339;
-use peerage_inventory as rules;
-use peerage_inventory::{GuestKey, Health, Labels, Load, SourceStatus, State, hosts};
+
+use peerage_inventory::{
+    Engine, Guest as ListedGuest, GuestKey, Health, Labels, Load, SourceStatus, State, hosts,
+};
 use peerage_types::id::NodeId;
 
-use crate::api::{Agent, members};
+use crate::api::{Agent, VisibilityFilter, members};
 
 const AUDIT: Privilege = Privilege::GuestAudit;
 
@@ -35,8 +37,7 @@ impl Agent {
         target: &Target,
     ) -> Vec<Branch> {
         let tree_nodes = self.matching_nodes(target);
-        let ids: Vec<NodeId> = tree_nodes.iter().map(|node| node.id).collect();
-        let mut node_guests = self.guests.fetch_guests(&ids).await;
+        let mut node_guests = self.fetch_guests_of(&tree_nodes).await;
 
         // A VM of a dead node may have been recovered on a node that the target leaves out.
         let mut later_hosts = Vec::new();
@@ -47,7 +48,7 @@ impl Agent {
                 later_hosts.extend(self.online_hosts_of(&list.inventory.guests));
             }
         }
-        later_hosts.retain(|host| !ids.contains(host));
+        later_hosts.retain(|host| tree_nodes.iter().all(|node| node.id != *host));
         later_hosts.sort_unstable();
         later_hosts.dedup();
         if !later_hosts.is_empty() {
@@ -56,15 +57,20 @@ impl Agent {
         self.build_branches(caller, target, tree_nodes, &node_guests)
     }
 
+    pub(super) async fn fetch_guests_of(&self, nodes: &[TreeNode]) -> BTreeMap<NodeId, NodeGuests> {
+        let ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
+        self.guests.fetch_guests(&ids).await
+    }
+
     /// Returns the online members that have hosted one of the manageable guests among `guests`.
-    fn online_hosts_of(&self, guests: &[rules::Guest]) -> Vec<NodeId> {
+    fn online_hosts_of(&self, guests: &[ListedGuest]) -> Vec<NodeId> {
         let policy = self.sign_in.rights().policy();
         let mut hosts = Vec::new();
         for guest in guests {
             hosts.extend(policy.access.pve_hosts().vms().all(guest.key()));
         }
         if !hosts.is_empty() {
-            let mut online = self.matching_nodes(&Target::default());
+            let mut online = self.all_nodes();
             online.retain(|node| node.state == MemberState::Alive);
             hosts.retain(|host| online.iter().any(|node| node.id == *host));
         }
@@ -79,8 +85,8 @@ impl Agent {
             return Vec::new();
         }
         let tree_nodes = self.matching_nodes(target);
-        let node_guests =
-            self.guests.cached_guests(&tree_nodes.iter().map(|stem| stem.id).collect::<Vec<_>>());
+        let ids: Vec<NodeId> = tree_nodes.iter().map(|node| node.id).collect();
+        let node_guests = self.guests.cached_guests(&ids);
         self.build_branches(caller, target, tree_nodes, &node_guests)
     }
 
@@ -92,43 +98,50 @@ impl Agent {
         let target = Target::of_guests(text)?;
         for name in target.named_pools() {
             if self.sign_in.rights().policy().access.pools().named(&name).is_none() {
-                return Err(ApiError::new(
-                    ErrorCode::NotFound,
-                    format!("there is no pool {name:?}"),
-                )
-                .hint("`peerage pool list` shows them"));
+                let error =
+                    ApiError::new(ErrorCode::NotFound, format!("there is no pool {name:?}"));
+                return Err(error.hint("`peerage pool list` shows them"));
             }
         }
 
-        let all = self.matching_nodes(&Target::default());
-        let unknown = target.named_nodes().find(|name| {
-            !all.iter()
-                .any(|member| member.name.to_lowercase() == *name || member.id.to_string() == *name)
-        });
-        if let Some(name) = unknown {
-            return Err(ApiError::new(ErrorCode::NotFound, format!("there is no node {name:?}"))
+        let nodes = self.all_nodes();
+        for name in target.named_nodes() {
+            if !nodes
+                .iter()
+                .any(|node| node.name.to_lowercase() == name || node.id.to_string() == name)
+            {
+                return Err(ApiError::new(
+                    ErrorCode::NotFound,
+                    format!("there is no node {name:?}"),
+                )
                 .hint("`peerage node list` lists the members"));
+            }
         }
         Ok(target)
     }
 
+    pub(super) fn all_nodes(&self) -> Vec<TreeNode> {
+        self.matching_nodes(&Target::default())
+    }
+
+    /// Returns this node and the current members, sorted by name, as far as `target` can match them.
     pub(in crate::api) fn matching_nodes(&self, target: &Target) -> Vec<TreeNode> {
         let me = self.node.id();
         let mut tree_nodes =
             vec![TreeNode { id: me, name: self.node.name(), state: MemberState::Alive }];
-        let marks = self.node_and_guest_labels();
+        let labels = self.node_and_guest_labels();
         if let Some(membership) = self.node.membership() {
             let roster = membership.roster();
-            let standings = membership.members.statuses();
+            let statuses = membership.members.statuses();
             tree_nodes.extend(roster.current().filter(|member| member.id != me).map(|member| {
-                let state = standings
+                let state = statuses
                     .get(&member.id)
                     .map_or(MemberState::Suspect, |status| members::state_to_api(status.state));
                 TreeNode { id: member.id, name: member.name.clone(), state }
             }));
         }
-        tree_nodes.retain(|stem| {
-            target.may_match_node(&stem.name, &stem.id.to_string(), marks.tags_of_node(&stem.id))
+        tree_nodes.retain(|node| {
+            target.may_match_node(&node.name, &node.id.to_string(), labels.tags_of_node(&node.id))
         });
         tree_nodes.sort_by(|a, b| a.name.cmp(&b.name));
         tree_nodes
@@ -146,24 +159,24 @@ impl Agent {
         node_guests: &BTreeMap<NodeId, NodeGuests>,
     ) -> Vec<Branch> {
         let known = self.guests.known_inventories();
-        let hosts =
-            hosts(&known.iter().map(|(node, inventory)| (*node, &**inventory)).collect::<Vec<_>>());
-        let policy = self.sign_in.rights().policy();
-        let marks = self.node_and_guest_labels();
-        let now_ms = self.now_ms();
+        let inventories =
+            Vec::from_iter(known.iter().map(|(node, inventory)| (*node, &**inventory)));
         let builder = TreeBuilder {
-            policy: &policy,
+            virtual_members: hosts(&inventories),
+            policy: &self.sign_in.rights().policy(),
+            labels: &self.node_and_guest_labels(),
+            now_ms: self.now_ms(),
             caller,
             target,
-            marks: &marks,
-            hosts: &hosts,
             node_guests,
-            now_ms,
         };
-        tree_nodes
-            .into_iter()
-            .filter_map(|stem| builder.build_branch(node_guests.get(&stem.id), stem))
-            .collect()
+        tree_nodes.into_iter().filter_map(|node| builder.build_branch(node)).collect()
+    }
+}
+
+impl VisibilityFilter {
+    pub(super) fn may_audit_guest(&self, node: &str, engine: Engine, key: &str) -> bool {
+        self.is_allowed(AUDIT.on(Resource::Guest { node, engine: engine.as_str(), key }))
     }
 }
 
@@ -172,10 +185,10 @@ struct TreeBuilder<'d> {
     policy: &'d Policy,
     caller: &'d Caller,
     target: &'d Target,
-    marks: &'d Labels,
+    labels: &'d Labels,
     /// For each cluster member that is itself a VM or container: the node that hosts it, and its
     /// guest key there.
-    hosts: &'d BTreeMap<NodeId, (NodeId, GuestKey)>,
+    virtual_members: BTreeMap<NodeId, (NodeId, GuestKey)>,
     node_guests: &'d BTreeMap<NodeId, NodeGuests>,
     now_ms: u64,
 }
@@ -183,19 +196,15 @@ struct TreeBuilder<'d> {
 impl TreeBuilder<'_> {
     /// Builds the tree entry for a node and its guests. Returns `None` if the caller is allowed to
     /// see neither the whole node nor any of its guests.
-    fn build_branch(
-        &self,
-        node_guests: Option<&NodeGuests>,
-        TreeNode { id: node, name, state }: TreeNode,
-    ) -> Option<Branch> {
-        let id = node.to_string();
+    fn build_branch(&self, TreeNode { id: node, name, state }: TreeNode) -> Option<Branch> {
+        let node_guests = self.node_guests.get(&node);
         let age = node_guests.and_then(|node_guests| node_guests.age);
-        let host = self.hosts.get(&node).filter(|(host, guest)| {
+        let host = self.virtual_members.get(&node).filter(|(host, guest)| {
             self.can_see_guest(&host.to_string(), guest.engine, &guest.key)
         });
         let mut branch = Branch {
-            tags: self.marks.tags_of_node(&node).to_vec(),
-            maintenance: self.marks.maintenance(&node).cloned(),
+            tags: self.labels.tags_of_node(&node).to_vec(),
+            maintenance: self.labels.maintenance(&node).cloned(),
             host: host.map(|(host, guest)| Host {
                 node: self.policy.roster.name_of(host),
                 engine: guest.engine,
@@ -206,55 +215,59 @@ impl TreeBuilder<'_> {
             engines: Vec::new(),
             guests: Vec::new(),
             name,
-            id,
+            id: node.to_string(),
             state,
         };
+
         let sees_all =
             decide(self.policy, self.caller, AUDIT.on(Resource::Node(&branch.id))).allows();
         let Some(NodeGuests { inventory, loads, .. }) = node_guests else {
             return sees_all.then_some(branch);
         };
-        let inside: Vec<_> = self.hosts.iter().filter(|(_, (host, _))| *host == node).collect();
-        let mut guests = Vec::new();
-        let mut sources = Vec::new();
-        for (at, guest) in inventory.guests.iter().enumerate() {
+
+        let members_here: Vec<_> =
+            self.virtual_members.iter().filter(|(_, (host, _))| *host == node).collect();
+        let mut visible_sources = Vec::new();
+        for (index, guest) in inventory.guests.iter().enumerate() {
             if !self.can_see_guest(&branch.id, guest.engine, guest.key()) {
                 continue;
             }
-            if !sources.contains(&guest.source()) {
-                sources.push(guest.source());
+            if !visible_sources.contains(&guest.source()) {
+                visible_sources.push(guest.source());
             }
-            let member = inside.iter().find(|(_, (_, hosting))| {
-                (hosting.engine, &*hosting.key) == (guest.engine, guest.key())
-            });
-            let status = inventory.status(guest.source());
-            let load = loads.get(at).copied().unwrap_or_default();
-            let mut api_guest = self.guest_to_api(&branch, guest, status, load);
-            api_guest.member = member.map(|(member, _)| self.policy.roster.name_of(member));
             let hosts = self.policy.access.pve_hosts().hosts_of(&node, guest.engine, guest.key());
             // The last known list of a dead node still has the VMs that were recovered elsewhere.
             if branch.state == MemberState::Down && self.is_listed_now(&hosts[1..], guest) {
                 continue;
             }
-            let assigned_tags = self.marks.tags_across(&hosts, guest.engine, guest.key());
+
+            let status = inventory.status(guest.source());
+            let load = loads.get(index).copied().unwrap_or_default();
+            let mut api_guest = self.guest_to_api(&branch, guest, status, load);
+            let member = members_here
+                .iter()
+                .find(|(_, (_, key))| key.engine == guest.engine && key.key == guest.key());
+            api_guest.member = member.map(|(member, _)| self.policy.roster.name_of(member));
+            let assigned_tags = self.labels.tags_across(&hosts, guest.engine, guest.key());
             api_guest
                 .tags
                 .extend(assigned_tags.into_iter().filter(|tag| !guest.tags.contains(tag)));
             if self.target.matches(&PooledGuest::new(&api_guest, &self.policy.access)) {
-                guests.push(api_guest);
+                branch.guests.push(api_guest);
             }
         }
-        guests.sort_by(|a, b| (&a.name, a.engine).cmp(&(&b.name, b.engine)));
-        let engines =
-            inventory.sources.iter().filter(|status| sees_all || sources.contains(&status.source));
-        branch.engines =
-            engines.map(|status| self.engine_status_to_api(status, sees_all)).collect();
-        branch.guests = guests;
-        (sees_all || !sources.is_empty()).then_some(branch)
+        branch.guests.sort_by(|a, b| (&a.name, a.engine).cmp(&(&b.name, b.engine)));
+
+        for status in &inventory.sources {
+            if sees_all || visible_sources.contains(&status.source) {
+                branch.engines.push(self.engine_status_to_api(status, sees_all));
+            }
+        }
+        (sees_all || !visible_sources.is_empty()).then_some(branch)
     }
 
     /// Returns whether the current inventory of one of `hosts` has a manageable guest.
-    fn is_listed_now(&self, hosts: &[NodeId], guest: &rules::Guest) -> bool {
+    fn is_listed_now(&self, hosts: &[NodeId], guest: &ListedGuest) -> bool {
         let mut known = hosts.iter().filter_map(|host| self.node_guests.get(host));
         guest.is_manageable()
             && known
@@ -264,7 +277,7 @@ impl TreeBuilder<'_> {
     fn guest_to_api(
         &self,
         branch: &Branch,
-        guest: &rules::Guest,
+        guest: &ListedGuest,
         status: Option<&SourceStatus>,
         load: Load,
     ) -> Guest {
@@ -309,18 +322,13 @@ impl TreeBuilder<'_> {
     }
 
     fn status_age_seconds(&self, status: &SourceStatus) -> Option<f64> {
-        status
-            .known_ms
-            .map(|ms| rounded_seconds(Duration::from_millis(self.now_ms.saturating_sub(ms))))
+        let age_ms = self.now_ms.saturating_sub(status.known_ms?);
+        Some(rounded_seconds(Duration::from_millis(age_ms)))
     }
 
-    fn can_see_guest(&self, node: &str, engine: rules::Engine, key: &str) -> bool {
-        decide(
-            self.policy,
-            self.caller,
-            AUDIT.on(Resource::Guest { node, engine: engine.as_str(), key }),
-        )
-        .allows()
+    fn can_see_guest(&self, node: &str, engine: Engine, key: &str) -> bool {
+        let guest = Resource::Guest { node, engine: engine.as_str(), key };
+        decide(self.policy, self.caller, AUDIT.on(guest)).allows()
     }
 }
 

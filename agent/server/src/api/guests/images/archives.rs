@@ -29,42 +29,36 @@ impl Serve<ListArchiveStorages> for Agent {
 
 impl Serve<ListArchives> for Agent {
     async fn serve(&self, caller: &Caller, request: ListArchives) -> ApiResult<ArchiveList> {
-        if let Target::There(other) =
-            self.locate_archives(caller, &request.storage, request.node.as_deref()).await?
-        {
+        let target =
+            self.locate_archives(caller, &request.storage, request.node.as_deref()).await?;
+        if let Target::There(other) = target {
             let request = ListArchives { node: Some(other.id.to_string()), ..request };
             return self.ask(caller, other, &request).await;
         }
-        self.images
-            .list_archives(self.visibility_filter(caller).archive_scope(&request.storage))
-            .await
+        let scope = self.visibility_filter(caller).archive_scope(&request.storage);
+        self.images.list_archives(scope).await
     }
 }
 
 impl Serve<InspectArchive> for Agent {
     async fn serve(&self, caller: &Caller, request: InspectArchive) -> ApiResult<SourceVm> {
-        if let Target::There(other) =
-            self.locate_archives(caller, &request.storage, request.node.as_deref()).await?
-        {
+        let target =
+            self.locate_archives(caller, &request.storage, request.node.as_deref()).await?;
+        if let Target::There(other) = target {
             let request = InspectArchive { node: Some(other.id.to_string()), ..request };
             return self.ask(caller, other, &request).await;
         }
         let (_, context) = self.images.find_archive_storage(request.storage.as_str()).await?;
-        let source = ImportSource::Stored(
-            self.visibility_filter(caller).archive_scope(&request.storage),
-            request.name,
-        );
+        let scope = self.visibility_filter(caller).archive_scope(&request.storage);
+        let source = ImportSource::Stored(scope, request.name);
         let keys = request.drop.as_deref().unwrap_or_default().split([',', ' ']);
         let options = ImportOptions {
             member: request.member,
             drop: keys.filter(|key| !key.is_empty()).map(str::to_owned).collect(),
             ..ImportOptions::default()
         };
-        let outcome = self
-            .vms
-            .query_import(ImportRequest::Inspect(source, options.into()), context, None)
-            .await;
-        match outcome? {
+        let inspection = ImportRequest::Inspect(source, options.into());
+        match self.vms.query_import(inspection, context, None).await? {
             VmOutcome::Source(vm) => Ok(*vm),
             _ => Err(unexpected_outcome()),
         }
@@ -73,26 +67,23 @@ impl Serve<InspectArchive> for Agent {
 
 impl Serve<RemoveArchive> for Agent {
     async fn serve(&self, caller: &Caller, request: RemoveArchive) -> ApiResult<AcceptedJob> {
-        if let Target::There(other) =
-            self.locate_archives(caller, &request.storage, request.node.as_deref()).await?
-        {
+        let target =
+            self.locate_archives(caller, &request.storage, request.node.as_deref()).await?;
+        if let Target::There(other) = target {
             let request = RemoveArchive { node: Some(other.id.to_string()), ..request };
             return self.ask(caller, other, &request).await;
         }
-        let task = self
-            .images
-            .start_archive_removal(&request.storage, request.name, &self.caller_label(caller))
-            .await?;
+        let user = self.caller_label(caller);
+        let task = self.images.start_archive_removal(&request.storage, request.name, &user).await?;
         Ok(AcceptedJob { node: self.node.name(), task })
     }
 }
 
 impl Serve<UploadArchive> for Agent {
     async fn serve(&self, caller: &Caller, request: UploadArchive) -> ApiResult<DuplexReply> {
-        Ok(match self.locate_archives(caller, &request.storage, request.node.as_deref()).await? {
-            Target::Here => request.into_session(self, caller, None),
-            Target::There(other) => request.into_session(self, caller, Some(other)),
-        })
+        let target =
+            self.locate_archives(caller, &request.storage, request.node.as_deref()).await?;
+        Ok(request.into_session(self, caller, target))
     }
 }
 

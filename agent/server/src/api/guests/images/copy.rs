@@ -87,7 +87,7 @@ impl Serve<CopyImage> for Agent {
 }
 
 impl Agent {
-    /// Returns the image of the first other node that answers with a usable one. The caller has
+    /// Returns the image of the first other node that reports a usable one. The caller has
     /// checked that the user may use the storage.
     pub(in crate::api) async fn find_remote_image(
         &self,
@@ -137,7 +137,7 @@ impl Agent {
         };
         let request =
             ListImages { node: Some(member.id.clone()), storage: image.storage().to_owned() };
-        let answer = timeout(LIST_TIMEOUT, self.ask(&own_identity(), other, &request)).await;
+        let answer = timeout(LIST_TIMEOUT, self.ask(&node_as_caller(), other, &request)).await;
         let images = match answer {
             Ok(Ok(list)) => [list.images, list.container_images].concat(),
             Ok(Err(error))
@@ -185,7 +185,7 @@ impl Agent {
             return Err(connection_lost_error(&node));
         };
         let request = SendImage { storage: image.storage().to_owned().into(), name: image.name() };
-        let socket = self.open_duplex(&own_identity(), other, &request, Traffic::Bulk).await?;
+        let socket = self.open_duplex(&node_as_caller(), other, &request, Traffic::Bulk).await?;
         let mut data = IncomingImage { socket, node, first_chunk: None };
 
         let mut start = Vec::new();
@@ -234,7 +234,7 @@ impl ImageSource for IncomingImage {
 }
 
 /// Returns this node as a caller. Other nodes treat it like root on this host.
-pub(in crate::api) fn own_identity() -> Caller {
+pub(in crate::api) fn node_as_caller() -> Caller {
     let user = Some("root".to_owned());
     Caller::Process(Process { uid: 0, gid: 0, user, groups: Vec::new(), session: None })
 }

@@ -14,7 +14,7 @@ use peerage_api::guests::images::{
     StorageId,
 };
 
-pub(super) use self::copy::{RemoteImage, own_identity};
+pub(super) use self::copy::{RemoteImage, node_as_caller};
 pub(super) use self::upload::{UploadRequest, UploadSource};
 use crate::api::failure::require_membership;
 use crate::api::{Agent, List, Serve, Target};

@@ -33,11 +33,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 impl Serve<UploadImage> for Agent {
     async fn serve(&self, caller: &Caller, request: UploadImage) -> ApiResult<DuplexReply> {
         let target = self.locate_storage(caller, &request.storage, request.node.as_deref()).await?;
-        let other = match target {
-            Target::Here => None,
-            Target::There(other) => Some(other),
-        };
-        Ok(request.into_session(self, caller, other))
+        Ok(request.into_session(self, caller, target))
     }
 }
 
@@ -71,8 +67,12 @@ pub(in crate::api) trait UploadRequest:
         source: UploadSource,
     ) -> impl Future<Output = ApiResult<()>> + Send;
 
-    /// Returns the session that receives the upload, or forwards it to `other`.
-    fn into_session(self, agent: &Agent, caller: &Caller, other: Option<OtherNode>) -> DuplexReply {
+    /// Returns the session that receives the upload, or forwards it to another node.
+    fn into_session(self, agent: &Agent, caller: &Caller, target: Target) -> DuplexReply {
+        let other = match target {
+            Target::Here => None,
+            Target::There(other) => Some(other),
+        };
         let session = UploadSession { agent: agent.clone(), caller: caller.clone(), request: self };
         DuplexReply {
             forwarded_to: other.as_ref().map(|node| (node.id, node.name.clone())),

@@ -25,25 +25,7 @@ impl Serve<ChangeVm> for Agent {
 
         let vm = self.read_local_vm(caller, &request.uuid).await?;
         let visibility = self.visibility_filter(caller);
-        // Whether a VM starts at boot is up to those who may start and stop it.
-        if onboot_after(&vm, &request.changes) != vm.onboot {
-            visibility.authorize(Privilege::GuestPower.on(request.resource()))?;
-        }
-        // A delay holds up the other VMs of the node.
-        if request.changes.startup.is_some_and(|startup| startup != vm.startup) {
-            visibility.authorize(Privilege::GuestPower.on(Resource::ThisNode))?;
-        }
-        // Failover can reset the host, and uses the memory of other nodes.
-        if request.changes.changes_failover() {
-            visibility.authorize(Privilege::GuestRecover.on(Resource::ThisNode))?;
-        }
-        if !request.changes.add_devices.is_empty() || !request.changes.add_mounts.is_empty() {
-            visibility.authorize_passthrough(&self.id(), request.uuid.as_str())?;
-        }
-        // A new login gives root in the guest, as the console does.
-        if request.changes.changes_login() {
-            visibility.authorize(Privilege::GuestConsole.on(request.resource()))?;
-        }
+        authorize_changes(&visibility, &self.id(), &vm, &request)?;
 
         let ChangeVm { uuid, mut changes, dry_run, .. } = request;
         let mut planner = Planner::for_vm(self, caller, &vm, used_paths(&changes)).await?;
@@ -88,16 +70,14 @@ impl Serve<RemoveVm> for Agent {
 
         let RemoveVm { uuid, name, keep_disks, dry_run, .. } = request;
         let vm = self.read_local_vm(caller, &uuid).await?;
-        let extra_paths = Vec::new();
-        let planner = Planner::for_vm(self, caller, &vm, extra_paths).await?;
+        let planner = Planner::for_vm(self, caller, &vm, Vec::new()).await?;
         let request = if keep_disks {
             VmRequest::RemoveKeepingDisks(uuid, name)
         } else {
             VmRequest::Remove(uuid, name)
         };
-        let plan = planner.plan(&request).await.map_err(|error| {
+        let plan = planner.plan(&request).await.map_err(|mut error| {
             // The error can name a linked clone.
-            let mut error = error;
             error.message = self.visibility_filter(caller).redact_vms(&error.message, &self.id());
             error
         })?;
@@ -146,6 +126,35 @@ impl Agent {
         self.visibility_filter(caller).authorize(request.requirement())?;
         self.serve(caller, request).await
     }
+}
+
+/// Checks the privileges that some changes need besides `guest.modify`.
+fn authorize_changes(
+    visibility: &VisibilityFilter,
+    node: &str,
+    vm: &VmDetails,
+    request: &ChangeVm,
+) -> ApiResult<()> {
+    // Whether a VM starts at boot is up to those who may start and stop it.
+    if onboot_after(vm, &request.changes) != vm.onboot {
+        visibility.authorize(Privilege::GuestPower.on(request.resource()))?;
+    }
+    // A delay holds up the other VMs of the node.
+    if request.changes.startup.is_some_and(|startup| startup != vm.startup) {
+        visibility.authorize(Privilege::GuestPower.on(Resource::ThisNode))?;
+    }
+    // Failover can reset the host, and uses the memory of other nodes.
+    if request.changes.changes_failover() {
+        visibility.authorize(Privilege::GuestRecover.on(Resource::ThisNode))?;
+    }
+    if !request.changes.add_devices.is_empty() || !request.changes.add_mounts.is_empty() {
+        visibility.authorize_passthrough(node, request.uuid.as_str())?;
+    }
+    // A new login gives root in the guest, as the console does.
+    if request.changes.changes_login() {
+        visibility.authorize(Privilege::GuestConsole.on(request.resource()))?;
+    }
+    Ok(())
 }
 
 /// Returns whether the VM will start at boot once the changes are applied.
@@ -207,19 +216,11 @@ async fn resolve_devices(
 
 /// Returns the paths of the storages and networks that the changes name.
 fn used_paths(changes: &VmChanges) -> Vec<String> {
-    let mut paths = Vec::new();
-    for disk in &changes.add_disks {
-        if let Some(id) = &disk.storage {
-            paths.push(storage_path(id));
-        }
-    }
+    let added = changes.add_disks.iter().filter_map(|disk| disk.storage.as_deref());
+    let mut paths: Vec<String> = added.map(storage_path).collect();
     paths.extend(changes.move_disks.iter().map(|request| storage_path(&request.storage)));
-    for iso in changes.cd_images() {
-        paths.push(storage_path(iso.storage()));
-    }
-    for nic in added_and_changed_nics(changes) {
-        paths.push(network_path(&nic.network));
-    }
+    paths.extend(changes.cd_images().map(|iso| storage_path(iso.storage())));
+    paths.extend(added_and_changed_nics(changes).iter().map(|nic| network_path(&nic.network)));
     paths
 }
 

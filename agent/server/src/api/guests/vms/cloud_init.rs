@@ -1,5 +1,4 @@
-//! What the agent adds to a request's cloud-init options: the default DNS servers, and a check of
-//! the node's version.
+//! Adds the default DNS servers to a request's cloud-init options.
 
 use peerage_api::ApiResult;
 use peerage_api::guests::vms::{CloudInitOptions, CloudInitSetting, VmDetails};
@@ -16,7 +15,7 @@ impl Agent {
         &self,
         planner: &mut Planner<'_>,
         mut request: VmRequest,
-        plan: VmDetails,
+        mut plan: VmDetails,
     ) -> ApiResult<(VmRequest, VmDetails)> {
         if let Some(options) = options_without_dns(&mut request)
             && let Some(settings) = &plan.cloud_init
@@ -30,8 +29,7 @@ impl Agent {
                 DefaultDns::OfSubnet(_, server) => vec![server],
                 DefaultDns::OfHost(servers) => servers,
             };
-            let plan = planner.plan(&request).await?;
-            return Ok((request, plan));
+            plan = planner.plan(&request).await?;
         }
         Ok((request, plan))
     }

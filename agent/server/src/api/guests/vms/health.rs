@@ -18,9 +18,8 @@ const LIST_LIMITS: FanOut = FanOut::new(32, Duration::from_secs(5));
 
 impl Serve<GetVmHealth> for Agent {
     async fn serve(&self, caller: &Caller, request: GetVmHealth) -> ApiResult<VmHealth> {
-        let only = match request.node.map(|node| self.resolve_target(&node)).transpose()? {
-            Some(Target::There(other)) => Some(other.id.to_string()),
-            Some(_) => Some(self.id()),
+        let only_node = match &request.node {
+            Some(node) => Some(self.resolve_node_id(node)?.to_string()),
             // A forwarded request is not forwarded again.
             None if matches!(caller, Caller::Forwarded(_)) => Some(self.id()),
             None => None,
@@ -28,7 +27,7 @@ impl Serve<GetVmHealth> for Agent {
         let visibility = self.visibility_filter(caller);
 
         let mut health = VmHealth::default();
-        if only.as_ref().is_none_or(|only| *only == self.id())
+        if only_node.as_ref().is_none_or(|id| *id == self.id())
             && let Some(status) = self.vms.health()
         {
             health.problems = self.with_this_node(status.problems);
@@ -40,7 +39,7 @@ impl Serve<GetVmHealth> for Agent {
 
         let mut members = list_members(&self.node);
         members.retain(|member| !member.is_self && !member.state.is_gone());
-        members.retain(|member| only.as_ref().is_none_or(|only| *only == member.id));
+        members.retain(|member| only_node.as_ref().is_none_or(|id| *id == member.id));
         if !members.is_empty() {
             let _permit = self.fan_out_permits.acquire().await;
             let mut answers =

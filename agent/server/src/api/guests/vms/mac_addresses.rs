@@ -2,25 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_access_proto::{Caller, Resource};
-use peerage_api::target::Target as Selector;
+use peerage_access_proto::Caller;
 use peerage_guest::vm::mac::unused_macs;
 use peerage_guest::vm::{NicOptions, VmId};
 use peerage_guests::NodeGuests;
 use peerage_inventory::{Guest, mac as parse_mac};
 use peerage_types::id::NodeId;
 
-use super::AUDIT;
 use crate::api::Agent;
 
 impl Agent {
     /// Returns random addresses that no guest or host has. For a node that does not answer, its
     /// last known inventory counts.
     pub(super) async fn unused_mac_addresses(&self, prefix: Option<&str>) -> Vec<String> {
-        let nodes = self.matching_nodes(&Selector::default());
-        let node_ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
-        let guests_by_node = self.guests.fetch_guests(&node_ids).await;
-
+        let guests_by_node = self.fetch_guests_of(&self.all_nodes()).await;
         let mut known = BTreeSet::new();
         for NodeGuests { inventory, .. } in guests_by_node.values() {
             let of_guests = inventory.guests.iter().flat_map(|guest| &guest.macs);
@@ -43,23 +38,17 @@ impl Agent {
             return Vec::new();
         }
 
-        let all_nodes = Selector::default();
-        let nodes = self.matching_nodes(&all_nodes);
-        let node_ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
-        let guests_by_node = self.guests.fetch_guests(&node_ids).await;
+        let nodes = self.all_nodes();
+        let guests_by_node = self.fetch_guests_of(&nodes).await;
 
         let mut warnings = Vec::new();
         for address in &addresses {
             let Some((node_id, guest)) = find_owner(&guests_by_node, address, changed_vm) else {
                 continue;
             };
-            let key = guest.full_key();
-            let resource = Resource::Guest {
-                node: &node_id.to_string(),
-                engine: key.engine.as_str(),
-                key: &key.key,
-            };
-            let is_visible = self.visibility_filter(caller).is_allowed(AUDIT.on(resource));
+            let visibility = self.visibility_filter(caller);
+            let is_visible =
+                visibility.may_audit_guest(&node_id.to_string(), guest.engine, guest.key());
             // The warning names the other guest only if the caller may see it.
             let warning = match nodes.iter().find(|node| node.id == node_id) {
                 Some(node) if is_visible => format!(

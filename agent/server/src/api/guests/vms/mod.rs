@@ -62,6 +62,11 @@ impl Serve<GetVm> for Agent {
 }
 
 impl Agent {
+    fn is_in_maintenance(&self) -> bool {
+        let Some(membership) = self.node.membership() else { return false };
+        membership.marks().maintenance(&membership.me).is_some()
+    }
+
     /// Checks that the caller may see what this node offers to VMs. Whoever may change or create a
     /// VM here needs to know the choices. Anyone else needs `guest.audit` on the node.
     fn authorize_vm_host(&self, caller: &Caller) -> ApiResult<()> {

@@ -51,8 +51,10 @@ impl HostDevices {
 
     /// Returns whether `address` is in a subnet in which the host has an address.
     pub(super) fn is_on_link(&self, address: IpAddr) -> bool {
-        let own = self.devices.iter().flat_map(|device| &device.addresses);
-        own.filter_map(|text| text.parse::<IpNet>().ok()).any(|subnet| subnet.contains(&address))
+        let addresses = self.devices.iter().flat_map(|device| &device.addresses);
+        addresses
+            .filter_map(|text| text.parse::<IpNet>().ok())
+            .any(|subnet| subnet.contains(&address))
     }
 
     pub(super) fn has_address(&self, address: IpAddr) -> bool {
@@ -98,7 +100,7 @@ impl HostDevices {
         let start = format!("{address}/");
         self.devices
             .iter()
-            .find(|device| device.addresses.iter().any(|own| own.starts_with(&start)))
+            .find(|device| device.addresses.iter().any(|cidr| cidr.starts_with(&start)))
     }
 
     /// Returns whether a bridge has a port that is not a VM's.

@@ -5,14 +5,15 @@ use std::net::{IpAddr, SocketAddr};
 
 use futures_util::future::join_all;
 use peerage_access_proto::{Caller, Privilege, Resource};
+use peerage_api::ApiResult;
 use peerage_api::guests::ssh::{GetVmSsh, SshAddress, VmSsh};
-use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_base::ssh_banner::{SSH_PORT, ssh_answers};
 use peerage_base::task::spawn_blocking;
 use peerage_guest::vm::addresses::is_routable;
 use peerage_inventory::GuestKey;
 
 use super::networks::HostDevices;
+use crate::api::guests::query::{host_of, unknown_guest_error};
 use crate::api::members::list_members;
 use crate::api::{Agent, Serve, Target};
 
@@ -34,13 +35,10 @@ impl Serve<GetVmSsh> for Agent {
         let mut lists = self.guests.fetch_guests(&[]).await;
         let list = lists.remove(&self.node.id());
         let Some(guest) = list.as_ref().and_then(|list| list.inventory.guest(&key)) else {
-            let node = self.node.name();
-            let message = format!("no guest {key} is known on {node}");
-            let error = ApiError::new(ErrorCode::NotFound, message);
-            return Err(error.hint("`peerage guest list` lists the guests"));
+            return Err(unknown_guest_error(&key, &self.node.name()));
         };
 
-        // What the guest answers for now goes before what its guest agent has once said.
+        // Addresses that were observed now take precedence over those that the guest agent reported.
         let observed = self.guests.observed_addresses.vm(&request.uuid).unwrap_or_default();
         let mut addresses = observed.addresses;
         if addresses.is_empty() {
@@ -104,7 +102,7 @@ async fn is_neighbour(address: IpAddr, macs: &[String]) -> bool {
             owners.push(mac);
         }
     }
-    !owners.is_empty() && owners.iter().all(|mac| macs.iter().any(|own| own == mac))
+    !owners.is_empty() && owners.iter().all(|mac| macs.iter().any(|expected| expected == mac))
 }
 
 impl Agent {
@@ -116,11 +114,9 @@ impl Agent {
         if self.visibility_filter(caller).authorize(requirement).is_err() {
             return name;
         }
-        let own = list_members(&self.node).into_iter().find(|member| member.is_self);
-        let link = own.and_then(|member| member.addresses.into_iter().next()).unwrap_or_default();
-        match link.rsplit_once(':') {
-            Some((host, _port)) => host.trim_matches(['[', ']']).to_owned(),
-            None => name,
-        }
+        let this_node = list_members(&self.node).into_iter().find(|member| member.is_self);
+        let endpoint =
+            this_node.and_then(|member| member.addresses.into_iter().next()).unwrap_or_default();
+        host_of(&endpoint).unwrap_or(&name).to_owned()
     }
 }

@@ -18,7 +18,7 @@ impl Serve<ListVmStatistics> for Agent {
         };
         let includes_self = only.as_ref().is_none_or(|only| *only == self.id());
 
-        let own = async {
+        let local = async {
             if includes_self { self.guests.fetch_vm_statistics().await } else { Vec::new() }
         };
         let forwarded = ListVmStatistics::default();
@@ -27,7 +27,7 @@ impl Serve<ListVmStatistics> for Agent {
             Some(only) => *only == member.id,
             None => member.guests.is_some_and(|summary| summary.vms > 0),
         });
-        let (mut vms, others) = tokio::join!(own, others);
+        let (mut vms, others) = tokio::join!(local, others);
 
         // A member may report only its own VMs.
         vms.extend(others.into_iter().filter(|(id, vm)| vm.node_id == *id).map(|(_, vm)| vm));

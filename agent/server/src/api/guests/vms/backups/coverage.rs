@@ -51,9 +51,7 @@ impl Serve<GetBackupCoverage> for Agent {
         let parsed_jobs = parse_filters(&jobs);
         let mut vms = Vec::new();
         for (record, guest) in records {
-            if let Some(vm) = visibility.vm_coverage(guest, record, &parsed_jobs, now_ms) {
-                vms.push(vm);
-            }
+            vms.extend(visibility.vm_coverage(guest, record, &parsed_jobs, now_ms));
         }
         vms.sort_by_key(|vm| (!vm.state.is_warning() && vm.problem.is_none(), vm.state));
         Ok(BackupCoverage { vms, missing: unknown_nodes })

@@ -1,8 +1,7 @@
 //! Validates a change of a backup job, and computes the job that results. The handlers in
-//! `backup_jobs` call this inside their transaction, and write the result.
+//! `jobs` call this inside their transaction, and write the result.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 
 use peerage_api::guests::backups::{JobFilter, JobOptions};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
@@ -105,7 +104,7 @@ fn shorten_id(id: &str) -> String {
 fn check_can_add(jobs: &BTreeMap<String, BackupJob>, id: &str) -> ApiResult<()> {
     if !BackupJob::is_valid_id(id) {
         let shown = shorten_id(id);
-        return Err(invalid(format!(
+        return Err(bad_request(format!(
             "{shown:?} is not a valid ID for a job: use up to 64 letters, digits, hyphens and \
              underscores"
         ))
@@ -127,12 +126,12 @@ fn check_can_add(jobs: &BTreeMap<String, BackupJob>, id: &str) -> ApiResult<()> 
 fn default_job(options: &JobOptions) -> ApiResult<BackupJob> {
     let Some(storage) = options.storage.clone() else {
         return Err(
-            invalid("a new backup job needs a storage: name one with --storage").at("storage")
+            bad_request("a new backup job needs a storage: name one with --storage").at("storage")
         );
     };
 
     Ok(BackupJob {
-        schedule: DEFAULT_SCHEDULE.parse().map_err(invalid)?,
+        schedule: DEFAULT_SCHEDULE.parse().map_err(bad_request)?,
         target: "all".to_owned(),
         exclude: String::new(),
         storage,
@@ -152,11 +151,11 @@ fn default_job(options: &JobOptions) -> ApiResult<BackupJob> {
 fn apply_options(old: BackupJob, options: JobOptions, now_ms: u64) -> ApiResult<BackupJob> {
     let mut schedule = old.schedule.clone();
     if let Some(text) = options.schedule {
-        schedule = text.parse().map_err(|why| invalid(why).at("schedule"))?;
+        schedule = text.parse().map_err(|why| bad_request(why).at("schedule"))?;
     }
     let mut retention = old.retention;
     if let Some(text) = options.retention {
-        retention = text.parse().map_err(|why| invalid(why).at("retention"))?;
+        retention = text.parse().map_err(|why| bad_request(why).at("retention"))?;
     }
 
     // No run before `since_ms` is due. That time is reset to now if the job is new, was disabled,
@@ -186,11 +185,13 @@ fn apply_options(old: BackupJob, options: JobOptions, now_ms: u64) -> ApiResult<
 
 fn check_job(job: &BackupJob) -> ApiResult<()> {
     // The filters and the ID of the storage are parsed only to validate them.
-    JobFilter::of(job).map_err(invalid)?;
-    peerage_crdt::Path::setting(&storage_path(&job.storage)).map_err(invalid)?;
+    JobFilter::of(job).map_err(bad_request)?;
+    peerage_crdt::Path::setting(&storage_path(&job.storage)).map_err(bad_request)?;
     if job.comment.len() > COMMENT_BYTES_MAX {
-        return Err(invalid(format!("the comment exceeds the limit of {COMMENT_BYTES_MAX} bytes"))
-            .at("comment"));
+        return Err(bad_request(format!(
+            "the comment exceeds the limit of {COMMENT_BYTES_MAX} bytes"
+        ))
+        .at("comment"));
     }
     Ok(())
 }
@@ -206,17 +207,13 @@ fn trimmed_or(new: Option<String>, old: String) -> String {
 /// the digest, so that editing the storage cannot redirect its backups.
 fn storage_location(id: &str, replica: &Replica, roster: &Roster) -> ApiResult<String> {
     let storage = BackupStorage::find(id, replica, roster).map_err(|why| {
-        invalid(why).hint(
+        bad_request(why).hint(
             "specify a storage that holds files and has the content type backup; \
              `peerage storage list` lists the storages",
         )
     })?;
     VmStorage::from_fields(id, &storage.fields.into_iter().collect())
         .check_use(StorageUse::Backups)
-        .map_err(invalid)?;
+        .map_err(bad_request)?;
     Ok(storage.location)
-}
-
-fn invalid(why: impl Display) -> ApiError {
-    bad_request(why)
 }

@@ -101,12 +101,8 @@ impl Agent {
         let lists_all = request.storage.is_none();
         let storages = self.backup_storages(caller, request.storage).await?;
         let node = self.node.name();
-        let mut queries = Vec::new();
-        for id in &storages {
-            let query = BackupRequest::List(id.clone(), request.vm.clone());
-            queries.push(self.vms.query_backups(query));
-        }
-        let reports = join_all(queries).await;
+        let queries = storages.iter().map(|id| BackupRequest::List(id.clone(), request.vm.clone()));
+        let reports = join_all(queries.map(|query| self.vms.query_backups(query))).await;
         // The request fails only if no storage can be read.
         if reports.iter().all(Result::is_err)
             && let Some(Err(error)) = reports.first()

@@ -63,10 +63,7 @@ impl BackupCheck<'_> {
 
     /// Returns a warning for each node that lacks backups at the new path, or cannot be checked.
     pub(crate) async fn warnings(&self, expected: ExpectedBackups) -> Vec<String> {
-        let mut checks = Vec::new();
-        for (member, names) in expected {
-            checks.push(self.warning_for(member, names));
-        }
+        let checks = expected.into_iter().map(|(member, names)| self.warning_for(member, names));
         join_all(checks).await.into_iter().flatten().collect()
     }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use peerage_access_proto::{Caller, Privilege};
 use peerage_api::ApiResult;
 use peerage_api::guests::backups::{BackupRef, RestoreVm};
-use peerage_api::guests::vms::{VmDetails, VmTask, vm_resource};
+use peerage_api::guests::vms::{VmTask, vm_resource};
 use peerage_guest::vm::{BackupRequest, VmRequest};
 use peerage_types::id::{NodeId, PoolId};
 
@@ -66,16 +66,22 @@ impl Serve<RestoreVm> for Agent {
             return Ok(planner.submit(request, plan, dry_run).await);
         }
 
-        let original =
-            if is_in_place { Some(self.read_local_vm(caller, &plan.id).await?) } else { None };
-        // Only a new VM needs an unused name.
-        if !is_in_place {
+        let original = if is_in_place {
+            Some(self.read_local_vm(caller, &plan.id).await?)
+        } else {
+            // Only a new VM needs an unused name.
             self.check_vm_name(caller, &plan.name).await?;
-        }
+            None
+        };
 
         // Storages and networks that the options leave open come from the backup, so only the plan
         // names them. Those that the original VM already uses need no check.
-        check_new_storages(&planner, &plan, original.as_ref()).await?;
+        let old_disks = original.as_ref().map(|vm| vm.disks.as_slice()).unwrap_or_default();
+        for disk in &plan.disks {
+            if old_disks.iter().all(|old| old.storage != disk.storage) {
+                planner.check_disk_storage(disk.storage.as_deref().unwrap_or_default()).await?;
+            }
+        }
         planner.check_new_networks(&plan, original.as_ref()).await?;
         Ok(planner.submit(request, plan, dry_run).await)
     }
@@ -132,27 +138,6 @@ fn pool_of_original(visibility: &VisibilityFilter, request: &RestoreVm) -> Optio
         nodes.map(|node| visibility.pool_of_vm(&node.to_string(), uuid)).collect();
     // Unrelated VMs can have the same UUID.
     let [Some(id)] = Vec::from_iter(pools)[..] else { return None };
-    visibility
-        .pools_for_new_vms(&request.node, request.uuid.kind())
-        .iter()
-        .any(|pool| pool.id == id)
-        .then_some(id)
-}
-
-/// Checks the storages of a plan on which the original VM has no disk.
-async fn check_new_storages(
-    planner: &Planner<'_>,
-    plan: &VmDetails,
-    original: Option<&VmDetails>,
-) -> ApiResult<()> {
-    for disk in &plan.disks {
-        let is_already_used = match original {
-            Some(vm) => vm.disks.iter().any(|old_disk| old_disk.storage == disk.storage),
-            None => false,
-        };
-        if !is_already_used {
-            planner.check_disk_storage(disk.storage.as_deref().unwrap_or_default()).await?;
-        }
-    }
-    Ok(())
+    let permitted = visibility.pools_for_new_vms(&request.node, request.uuid.kind());
+    permitted.iter().any(|pool| pool.id == id).then_some(id)
 }

@@ -46,6 +46,7 @@ impl Agent {
             Err(error) => (VmBackupList { node, ..VmBackupList::default() }, Some(error)),
         };
 
+        // Find the storages for backups that the first node has not listed completely.
         let settings = self.vms.settings().await?;
         let visibility = self.visibility_filter(caller);
         let mut storages: Vec<&VmStorage> = settings.defined_storages().collect();
@@ -57,6 +58,7 @@ impl Agent {
                 && visibility.authorize_use(&storage_path(&storage.id)).is_ok()
         });
 
+        // Ask the other nodes of each.
         let mut searches = Vec::new();
         for storage in &storages {
             let mut members = self.members_with_storage(&settings, &storage.id);
@@ -117,7 +119,8 @@ impl Agent {
 /// Adds the backups on one storage that `list` lacks, and a problem for each node without a list.
 fn merge(list: &mut VmBackupList, storage: &VmStorage, node_lists: Vec<NodeList>) {
     let mut known: BTreeSet<_> = list.backups.iter().map(copy_key).collect();
-    let is_complete = storage.is_shared && node_lists.iter().any(|(_, response)| response.is_ok());
+    let is_listed_by_another =
+        storage.is_shared && node_lists.iter().any(|(_, response)| response.is_ok());
 
     for (node, response) in node_lists {
         let why = match response {
@@ -130,7 +133,7 @@ fn merge(list: &mut VmBackupList, storage: &VmStorage, node_lists: Vec<NodeList>
                 list.problems.extend(found.problems);
                 continue;
             }
-            Err(_) if is_complete => continue,
+            Err(_) if is_listed_by_another => continue,
             Err(MemberError::Failed(error)) => error.message,
             Err(MemberError::NotAsked | MemberError::TimedOut) => {
                 format!("{name} does not answer", name = node)

@@ -10,12 +10,12 @@ use crate::api::guests::vms::planner::{Planner, network_path, storage_path};
 use crate::api::{Agent, Serve, Target};
 
 impl Serve<CloneVm> for Agent {
-    async fn serve(&self, caller: &Caller, request: CloneVm) -> ApiResult<VmTask> {
+    async fn serve(&self, caller: &Caller, mut request: CloneVm) -> ApiResult<VmTask> {
         let visibility = self.visibility_filter(caller);
         let target = self.resolve_clone_target(&request)?;
-        let mut request = request;
         request.options.target = target.map(|id| id.to_string());
 
+        // The clone is made on its source's node, so it is authorized there and on its target.
         let kind = request.uuid.kind();
         let starts = request.options.start && target.is_none();
         let new_vm = NewVm { kind, node: &request.node, pool: request.pool.as_deref(), starts };
@@ -45,9 +45,7 @@ impl Serve<CloneVm> for Agent {
         // The planner waits briefly for these networks and storages, if they are being set up.
         let mut paths: Vec<String> =
             source.nets.iter().map(|nic| network_path(&nic.network)).collect();
-        if let Some(id) = &options.storage {
-            paths.push(storage_path(id));
-        }
+        paths.extend(options.storage.as_deref().map(storage_path));
         let mut planner = Planner::for_vm(self, caller, &source, paths).await?;
         planner.join_pool(pool);
 
@@ -86,18 +84,14 @@ impl Serve<CloneVm> for Agent {
 }
 
 /// Checks the storages that get the clone's disks, and the networks that the clone inherits.
+/// A detached disk is not cloned.
 async fn check_devices(
     planner: &Planner<'_>,
     source: &VmDetails,
     options: &CloneOptions,
 ) -> ApiResult<()> {
-    for disk in &source.disks {
-        // A detached disk is not cloned.
-        if disk.detached {
-            continue;
-        }
-        let target_storage = options.storage.as_ref().or(disk.storage.as_ref());
-        if let Some(id) = target_storage {
+    for disk in source.disks.iter().filter(|disk| !disk.detached) {
+        if let Some(id) = options.storage.as_ref().or(disk.storage.as_ref()) {
             planner.check_disk_storage(id).await?;
         }
     }

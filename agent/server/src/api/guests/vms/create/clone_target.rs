@@ -42,7 +42,7 @@ impl Agent {
         if let Some(id) = &options.storage {
             visibility.authorize_use(&storage_path(id))?;
             let is_shared =
-                planner.context.storages.iter().any(|own| own.id == *id && own.is_shared);
+                planner.context.storages.iter().any(|local| local.id == *id && local.is_shared);
             if !is_shared {
                 storage = options.storage.take();
             }

@@ -21,22 +21,17 @@ use crate::api::{Agent, Serve, Target, VisibilityFilter};
 
 impl Serve<CreateVm> for Agent {
     async fn serve(&self, caller: &Caller, request: CreateVm) -> ApiResult<VmTask> {
-        let mut placement_note = None;
-        let node = match &request.node {
-            Some(node) => node.clone(),
-            // The user has sent the request here with `--node`, and it cannot be forwarded again.
-            None if matches!(caller, Caller::Forwarded(_)) => self.id(),
-            None => {
-                let choice = self.choose_node(caller, &request).await?;
-                placement_note = Some(choice.note);
-                choice.node_id
-            }
-        };
-
-        let mut task = self.create_vm_on(caller, &node, request).await?;
-        if let Some(note) = placement_note {
-            task.notes.insert(0, note);
+        if let Some(node) = request.node.clone() {
+            return self.create_vm_on(caller, &node, request).await;
         }
+        // The user has sent the request here with `--node`, and it cannot be forwarded again.
+        if matches!(caller, Caller::Forwarded(_)) {
+            return self.create_vm_on(caller, &self.id(), request).await;
+        }
+
+        let choice = self.choose_node(caller, &request).await?;
+        let mut task = self.create_vm_on(caller, &choice.node_id, request).await?;
+        task.notes.insert(0, choice.note);
         Ok(task)
     }
 }
@@ -74,9 +69,7 @@ impl Agent {
         resolve_devices(&mut planner, &mut options).await?;
         name_default_user(&mut options);
 
-        if let Some(membership) = self.node.membership()
-            && membership.marks().maintenance(&membership.me).is_some()
-        {
+        if self.is_in_maintenance() {
             planner.notes.push(format!("{} is in maintenance", self.node.name()));
         }
         let nics = options.nets.iter().flatten().collect();

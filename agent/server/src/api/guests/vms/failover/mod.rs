@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use peerage_access_proto::{Caller, Resource};
 use peerage_api::ApiResult;
+use peerage_api::cluster::members::Member;
 use peerage_api::guests::failover::{
     ArmFailover, DisarmFailover, Disarmament, FailoverNode, FailoverStatus, FailoverVm,
     GetFailover, LeaseState, NODE_TIMEOUT, TakeoverObstacle, WatchdogState,
@@ -25,7 +26,7 @@ use super::AUDIT;
 use crate::api::failure::{bad_request, failed_error, refused_error};
 use crate::api::fan_out::{FanOut, MemberError};
 use crate::api::members::list_members;
-use crate::api::{Agent, Serve, Target};
+use crate::api::{Agent, Serve};
 
 const LIMITS: FanOut = FanOut::new(32, NODE_TIMEOUT);
 
@@ -36,13 +37,14 @@ const REASON_CHARS_MAX: usize = 200;
 
 impl Serve<GetFailover> for Agent {
     async fn serve(&self, caller: &Caller, request: GetFailover) -> ApiResult<FailoverStatus> {
+        let is_forwarded = matches!(caller, Caller::Forwarded(_));
         let records = self.vms.failover_records().await?;
         let mut status = FailoverStatus { disarmed: records.disarmed, ..FailoverStatus::default() };
         let mut members = list_members(&self.node);
         members.retain(|member| {
             let takes_part = member.id.parse().is_ok_and(|id| records.nodes.contains_key(&id));
             // A forwarded request is not forwarded again.
-            takes_part && !member.is_self && !matches!(caller, Caller::Forwarded(_))
+            takes_part && !member.is_self && !is_forwarded
         });
 
         let is_listed = records.nodes.contains_key(&self.node.id());
@@ -53,30 +55,12 @@ impl Serve<GetFailover> for Agent {
             let _permit = self.fan_out_permits.acquire().await;
             self.fan_out(caller, members, LIMITS, |_| request.clone()).collect().await
         };
-        let (own, answers) = tokio::join!(self.observe_failover(is_listed, &request), ask_others);
-        status.merge(own?);
+        let (local, answers) = tokio::join!(self.observe_failover(is_listed, &request), ask_others);
+        status.merge(local?);
         for (member, answer) in answers {
-            let mut report = answer.unwrap_or_else(|error| {
-                let problem = Some(match error {
-                    MemberError::NotAsked => "it is offline".to_owned(),
-                    MemberError::TimedOut => "it has not answered".to_owned(),
-                    MemberError::Failed(error) => error.message,
-                });
-                let name = member.name.clone();
-                let id = member.id.clone();
-                let nodes = vec![FailoverNode { name, id, problem, ..FailoverNode::default() }];
-                FailoverStatus { nodes, ..FailoverStatus::default() }
-            });
-            // A member speaks only for itself.
-            report.nodes.retain(|node| node.id == member.id);
-            for vm in &mut report.vms {
-                vm.is_from_owner &= vm.node_id == member.id;
-                vm.candidates.retain(|node| *node == member.name);
-            }
-            status.merge(report);
+            status.merge(member_report(member, answer));
         }
-
-        if !matches!(caller, Caller::Forwarded(_)) {
+        if !is_forwarded {
             explain_absent_nodes(&mut status, &records.nodes);
         }
 
@@ -87,11 +71,31 @@ impl Serve<GetFailover> for Agent {
             vm.obstacles
                 .retain(|obstacle| status.nodes.iter().any(|node| node.name == obstacle.node));
         }
-        if !matches!(caller, Caller::Forwarded(_)) {
+        if !is_forwarded {
             status.conclude();
         }
         Ok(status)
     }
+}
+
+/// Returns the part of an answer that a member can vouch for, or else why there is no answer.
+fn member_report(member: Member, answer: Result<FailoverStatus, MemberError>) -> FailoverStatus {
+    let problem = match answer {
+        Ok(mut report) => {
+            report.nodes.retain(|node| node.id == member.id);
+            for vm in &mut report.vms {
+                vm.is_from_owner &= vm.node_id == member.id;
+                vm.candidates.retain(|node| *node == member.name);
+            }
+            return report;
+        }
+        Err(MemberError::NotAsked) => "it is offline".to_owned(),
+        Err(MemberError::TimedOut) => "it has not answered".to_owned(),
+        Err(MemberError::Failed(error)) => error.message,
+    };
+    let Member { name, id, .. } = member;
+    let node = FailoverNode { name, id, problem: Some(problem), ..FailoverNode::default() };
+    FailoverStatus { nodes: vec![node], ..FailoverStatus::default() }
 }
 
 impl Agent {
@@ -121,14 +125,16 @@ impl Agent {
         let host_problem = node.problem.clone();
 
         for (storage, report) in reports {
-            let failure =
+            let storage_problem =
                 report.problem.map(|why| format!("the storage {storage} cannot be read: {why}"));
+            // Check whether this node could take over the VMs of the other nodes.
             let has_others = report.vms.iter().any(|vm| !vm.is_own);
-            let obstacles = match failure.clone().or_else(|| host_problem.clone()) {
+            let obstacles = match storage_problem.clone().or_else(|| host_problem.clone()) {
                 Some(why) => Err(failed_error(why)),
                 None if request.skip_checks || !has_others => Ok(Obstacles::new()),
                 None => self.check_takeovers(&storage, &context).await,
             };
+
             for lease in report.vms {
                 // A host that has left the cluster has disarmed its VMs, and keeps them.
                 let has_left = !lease.is_own && self.member_name(&lease.node_id).is_none();
@@ -136,34 +142,30 @@ impl Agent {
                     continue;
                 }
                 let mut vm = self.describe_lease(&storage, &lease);
-                if failure.is_some() {
+                if storage_problem.is_some() {
                     vm.lease = LeaseState::Unknown;
                     vm.problem = None;
                 }
                 if lease.is_own {
+                    vm.problem = storage_problem.clone().or(vm.problem).or(host_problem.clone());
                     let is_unguarded =
                         vm.lease == LeaseState::Held && node.watchdog != WatchdogState::Armed;
-                    let unguarded =
-                        is_unguarded.then(|| "the watchdog of its host is not armed".to_owned());
-                    vm.problem =
-                        failure.clone().or(vm.problem).or(host_problem.clone()).or(unguarded);
+                    if is_unguarded && vm.problem.is_none() {
+                        vm.problem = Some("the watchdog of its host is not armed".to_owned());
+                    }
                 } else {
                     add_verdict(&mut vm, &node.name, &obstacles);
                 }
                 status.vms.push(vm);
             }
-            node.problem = node.problem.or(failure);
+            node.problem = node.problem.or(storage_problem);
         }
         status.nodes.push(node);
         Ok(status)
     }
 
     async fn check_takeovers(&self, storage: &str, context: &VmContext) -> ApiResult<Obstacles> {
-        let is_in_maintenance = self
-            .node
-            .membership()
-            .is_some_and(|membership| membership.marks().maintenance(&membership.me).is_some());
-        if is_in_maintenance {
+        if self.is_in_maintenance() {
             return Err(refused_error("it is in maintenance"));
         }
         let request = VmRequest::Failover(FailoverRequest::CheckTakeovers(storage.to_owned()));
@@ -214,14 +216,13 @@ impl Agent {
 
     /// Returns the IDs of the nodes with these names, each once.
     pub(super) fn preferred_ids(&self, names: &[String]) -> ApiResult<Vec<String>> {
-        let mut seen = BTreeSet::new();
         let mut ids = Vec::new();
         for name in names {
-            let id = match self.resolve_target(name).map_err(|error| error.at("preferred_nodes"))? {
-                Target::There(other) => other.id.to_string(),
-                _ => self.id(),
-            };
-            if seen.insert(id.clone()) {
+            let id = self
+                .resolve_node_id(name)
+                .map_err(|error| error.at("preferred_nodes"))?
+                .to_string();
+            if !ids.contains(&id) {
                 ids.push(id);
             }
         }

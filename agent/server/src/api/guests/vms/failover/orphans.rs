@@ -12,7 +12,6 @@ use peerage_api::ApiResult;
 use peerage_api::cluster::members::MemberState;
 use peerage_api::guests::recovery::{OwnerState, RecoverableVm};
 use peerage_api::guests::vms::{VmId, vm_resource};
-use peerage_api::target::Target as Selector;
 use peerage_cluster::roster::Roster;
 use peerage_guest::vm::{OwnershipRequest, StorageUse, StoredVm, VmOutcome, VmRequest};
 use peerage_guests::NodeGuests;
@@ -58,14 +57,13 @@ impl Agent {
         let membership = require_membership(&self.node)?;
         let (stored_vms, problems) = self.read_stored_vms(visibility, timeout).await?;
 
-        let nodes = self.matching_nodes(&Selector::default());
-        let ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
+        let nodes = self.all_nodes();
         let roster = membership.roster();
         let cluster = ClusterView {
             id: membership.datacenter.to_string(),
             roster: &roster,
+            inventories: self.fetch_guests_of(&nodes).await,
             states: nodes.into_iter().map(|node| (node.id, node.state)).collect(),
-            inventories: self.guests.fetch_guests(&ids).await,
         };
 
         let mut candidates = Vec::new();

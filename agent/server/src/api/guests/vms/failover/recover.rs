@@ -8,7 +8,6 @@ use peerage_api::guests::recovery::{
     LEASE_BREAK_TIMEOUT, ListRecoverableVms, OwnerState, RecoverVm, RecoverableVms,
 };
 use peerage_api::guests::vms::{ImageRef, VmDetails, VmId, VmTask, vm_resource};
-use peerage_api::target::Target as Selector;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::{OwnershipRequest, Takeover, VmRequest};
 
@@ -160,7 +159,7 @@ impl Agent {
         request: &RecoverVm,
         visibility: &VisibilityFilter,
     ) -> ApiResult<Option<String>> {
-        let mut members = self.matching_nodes(&Selector::default());
+        let mut members = self.all_nodes();
         members.retain(|member| Some(member.id) != candidate.owner);
         let total = members.len();
         members.retain(|member| member.state != MemberState::Alive);

@@ -1,14 +1,13 @@
 //! The warnings for whoever turns a VM's failover on: what else it puts at risk, and whether any
 //! node could take the VM.
 
-use peerage_access_proto::{Caller, Resource};
+use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
 use peerage_api::guests::vms::VmDetails;
 use peerage_inventory::{Engine, Guest};
 use peerage_types::id::NodeId;
 
 use crate::api::Agent;
-use crate::api::guests::vms::AUDIT;
 
 /// Maximum number of guests that a warning names.
 const NAMES_MAX: usize = 12;
@@ -32,7 +31,7 @@ impl Agent {
         let Some(membership) = self.node.membership() else { return Ok(warnings) };
         let records = self.vms.failover_records().await?;
         let takes_part =
-            |node: &NodeId| records.nodes.get(node).is_some_and(|all| all.contains(storage));
+            |node: &NodeId| records.nodes.get(node).is_some_and(|ids| ids.contains(storage));
         let roster = membership.roster();
         if !roster.others(membership.me).any(|node| takes_part(&node)) {
             warnings.push(format!(
@@ -63,8 +62,8 @@ impl Agent {
         let mut protected = vec![&plan.id];
         protected.extend(reports.values().flat_map(|report| &report.vms).map(|vm| &vm.id));
         let inventory = self.guests.inventory();
-        let mut others: Vec<&Guest> = inventory.guests.iter().collect();
-        others.retain(|guest| {
+        let mut bystanders: Vec<&Guest> = inventory.guests.iter().collect();
+        bystanders.retain(|guest| {
             let is_protected = guest.engine == Engine::Libvirt
                 && protected.iter().any(|id| guest.id == id.as_str());
             !guest.state.is_off() && !is_protected
@@ -73,12 +72,12 @@ impl Agent {
         let node = self.node.name();
         let mut warnings = Vec::new();
         let usage = self.node_usage(caller, &self.id()).await?;
-        let mut on_storage = others.clone();
+        let mut on_storage = bystanders.clone();
         on_storage.retain(|guest| {
             let vm =
                 usage.iter().find(|vm| vm.id.as_ref().is_some_and(|id| guest.id == id.as_str()));
             vm.is_some_and(|vm| {
-                vm.volumes.iter().any(|one| one.storage.as_deref() == Some(storage))
+                vm.volumes.iter().any(|volume| volume.storage.as_deref() == Some(storage))
             })
         });
         if !on_storage.is_empty() {
@@ -89,10 +88,11 @@ impl Agent {
             ));
         }
         let reset = format!("if {node} then cannot stop the VM, its watchdog resets it");
-        if others.is_empty() {
+        if bystanders.is_empty() {
             warnings.push(reset);
         } else {
-            warnings.push(format!("{reset}, together with {}", self.list_guests(caller, &others)));
+            warnings
+                .push(format!("{reset}, together with {}", self.list_guests(caller, &bystanders)));
         }
         Ok(warnings)
     }
@@ -103,9 +103,9 @@ impl Agent {
         let node = &self.id();
         let mut names = Vec::new();
         for guest in guests {
-            let resource =
-                Resource::Guest { node, engine: guest.engine.as_str(), key: guest.key() };
-            if names.len() < NAMES_MAX && visibility.is_allowed(AUDIT.on(resource)) {
+            if names.len() < NAMES_MAX
+                && visibility.may_audit_guest(node, guest.engine, guest.key())
+            {
                 names.push(guest.name.clone());
             }
         }

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_access_proto::{Caller, ExpectedVm, Privilege, Resource, inherited_grants};
 use peerage_api::ApiResult;
-use peerage_api::target::Target as Selector;
 use peerage_guest::vm::import::{
     ImportOptions, ImportSource, NO_NETWORK, SourceVm, VMID_TAG_PREFIX,
 };
@@ -43,6 +42,7 @@ struct Records {
     tag_rules: TagRules,
 }
 
+/// An import's claim to an identity. Its methods check the claim step by step, and fill in `identity`.
 struct Claim<'a> {
     vm: &'a SourceVm,
     options: &'a ImportOptions,
@@ -70,6 +70,7 @@ impl Agent {
             }
             _ => VmId::for_kind(vm.kind(), rand::random()),
         };
+
         let uuid = id.to_string();
         let vmid = vm.vmid.unwrap_or_default();
         let labels = membership.marks();
@@ -86,9 +87,7 @@ impl Agent {
         for node in &records.indexed_on {
             self.guests.refresh(*node);
         }
-        let nodes: Vec<NodeId> =
-            self.matching_nodes(&Selector::default()).iter().map(|node| node.id).collect();
-        let listings = self.guests.fetch_guests(&nodes).await;
+        let listings = self.fetch_guests_of(&self.all_nodes()).await;
 
         let visibility = self.visibility_filter(caller);
         let may_inherit_backups = visibility.may_read_all_backups()
@@ -111,6 +110,7 @@ impl Agent {
             identity,
         };
 
+        // The original comes first, because only it may share its UUID and addresses with the VM.
         let has_vmid = claim.find_original();
         claim.check_original_is_stopped(source)?;
         claim.check_clashes()?;
@@ -119,6 +119,7 @@ impl Agent {
             let leftovers = self.find_leftovers(&claim.identity.id).await?;
             claim.check_leftovers(leftovers)?;
         }
+
         let vmid_tag = if has_vmid { claim.claim_vmid_tag() } else { None };
         claim.choose_tags(membership.me, vmid_tag);
         if has_vmid {
@@ -140,7 +141,7 @@ impl Claim<'_> {
         self.visibility.policy.access.pve_hosts().hosts_of(&node, engine, key)
     }
 
-    fn may(&self, privilege: Privilege, node: NodeId, engine: Engine, key: &str) -> bool {
+    fn is_allowed(&self, privilege: Privilege, node: NodeId, engine: Engine, key: &str) -> bool {
         let guest = Resource::Guest { node: &node.to_string(), engine: engine.as_str(), key };
         self.visibility.is_allowed(privilege.on(guest))
     }
@@ -154,16 +155,17 @@ impl Claim<'_> {
     fn find_original(&mut self) -> bool {
         let Some(vmid) = self.vm.vmid else { return false };
         let key = vmid.to_string();
-        let listed =
-            self.guests().filter(|(_, guest)| guest.engine == Engine::Pve && guest.id == key);
-        let listed: Vec<_> = listed
-            .map(|(node, guest)| PveOrigin {
-                node,
-                vmid,
-                machine: guest.machine,
-                macs: guest.macs.clone(),
-            })
-            .collect();
+        let mut listed = Vec::new();
+        for (node, guest) in self.guests() {
+            if guest.engine == Engine::Pve && guest.id == key {
+                listed.push(PveOrigin {
+                    node,
+                    vmid,
+                    machine: guest.machine,
+                    macs: guest.macs.clone(),
+                });
+            }
+        }
         // What Proxmox VE lists is newer than a record.
         let recorded = self.records.origins.iter().filter(|origin| {
             let hosts = self.hosts_of(origin.node, Engine::Pve, &key);
@@ -176,9 +178,8 @@ impl Claim<'_> {
         let mut hosts = Vec::new();
         for origin in candidates.iter().filter(|origin| origin.has_identity(machine, &macs)) {
             let node = self.successor_of(origin.node);
-            if [AUDIT, Privilege::GuestBackup]
-                .into_iter()
-                .all(|privilege| self.may(privilege, node, Engine::Pve, &key))
+            if self.is_allowed(AUDIT, node, Engine::Pve, &key)
+                && self.is_allowed(Privilege::GuestBackup, node, Engine::Pve, &key)
             {
                 hosts.push(node);
                 hosts.extend(self.hosts_of(origin.node, Engine::Pve, &key));
@@ -203,7 +204,8 @@ impl Claim<'_> {
         roster.current().find(|member| member.name == former.name).map_or(node, |member| member.id)
     }
 
-    /// No lock shows that another host uses a shared block device.
+    /// Refuses to copy the disks of a running original, and notes that an archive of one is outdated.
+    /// It asks the inventories, because no lock shows that another host uses a shared block device.
     fn check_original_is_stopped(&mut self, source: &ImportSource) -> ApiResult<()> {
         let running = self.guests().find(|(node, guest)| {
             self.is_original(*node, guest)
@@ -290,10 +292,10 @@ impl Claim<'_> {
         let mac_owner =
             others().find(|(_, guest)| guest.macs.iter().any(|mac| macs.contains(&mac)));
         // The original can be a member itself.
-        let is_unknown = self.identity.inheritance.hosts.is_empty();
+        let has_no_original = self.identity.inheritance.hosts.is_empty();
         let mut host_macs = self.listings.values().flat_map(|listing| &listing.inventory.macs);
         let has_mac_clash =
-            mac_owner.is_some() || (is_unknown && host_macs.any(|mac| macs.contains(&mac)));
+            mac_owner.is_some() || (has_no_original && host_macs.any(|mac| macs.contains(&mac)));
 
         let (field, message) = match (has_uuid_clash, has_mac_clash) {
             (false, false) => return Ok(()),
@@ -305,7 +307,7 @@ impl Claim<'_> {
         };
         let mut error = refused_error(message);
         if let Some((node, guest)) = uuid_owner.or(mac_owner)
-            && self.may(AUDIT, node, guest.engine, guest.key())
+            && self.is_allowed(AUDIT, node, guest.engine, guest.key())
         {
             let owner = format!("{}/{}", self.visibility.policy.roster.name_of(&node), guest.name);
             error = error.hint(format!(
@@ -361,13 +363,8 @@ impl Claim<'_> {
 
         let is_taken =
             self.guests().filter(|(_, guest)| guest.is_manageable()).any(|(node, guest)| {
-                self.labels
-                    .tags_across(
-                        &self.hosts_of(node, guest.engine, &guest.id),
-                        guest.engine,
-                        &guest.id,
-                    )
-                    .contains(&tag)
+                let hosts = self.hosts_of(node, guest.engine, &guest.id);
+                self.labels.tags_across(&hosts, guest.engine, &guest.id).contains(&tag)
             });
         if !is_taken && self.records.reservations.iter().all(|other| !other.tags.contains(&tag)) {
             return Some(tag);
@@ -393,6 +390,7 @@ impl Claim<'_> {
             if tags.contains(tag) {
                 continue;
             }
+            // The tag is added on trial, because the limits apply to the whole list.
             tags.push(tag.clone());
             let is_own_vmid = vmid_tag.as_ref() == Some(tag);
             let has_original = !inheritance.hosts.is_empty();
@@ -444,12 +442,8 @@ impl Claim<'_> {
             && access.pools().get(&expected.pool).is_some()
         {
             inheritance.original_pools.insert(expected.pool);
-            if self
-                .visibility
-                .pools_for_new_vms(node, self.vm.kind())
-                .iter()
-                .any(|pool| pool.id == expected.pool)
-            {
+            let permitted = self.visibility.pools_for_new_vms(node, self.vm.kind());
+            if permitted.iter().any(|pool| pool.id == expected.pool) {
                 inheritance.pool = Some(expected.pool);
             } else {
                 let effect = "you may not create VMs in the original's pool, so its grants and \
@@ -466,8 +460,9 @@ impl Claim<'_> {
 
     fn describe_permissions(&mut self, node: NodeId, now_ms: u64) {
         let Identity { id, inheritance, notes, .. } = &mut self.identity;
+        let access = &self.visibility.policy.access;
         let grants = inherited_grants(
-            &self.visibility.policy.access,
+            access,
             &inheritance.hosts,
             inheritance.vmid,
             node,

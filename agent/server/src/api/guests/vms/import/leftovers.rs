@@ -8,10 +8,10 @@ use peerage_inventory::Engine;
 
 use crate::api::Agent;
 use crate::api::failure::{read_replica, require_membership};
-use crate::api::guests::images::own_identity;
+use crate::api::guests::images::node_as_caller;
 
-/// Whether there are grants, a pool, tags or backups under a UUID. A deny rule gives nobody anything, so it
-/// does not count.
+/// Whether there are grants, a pool, tags or backups under a UUID. A deny rule gives nobody
+/// anything, so it does not count.
 #[derive(Clone, Copy)]
 pub(super) enum Leftovers {
     None,
@@ -28,7 +28,7 @@ impl Agent {
 
         // The caller may not see the backups, and must not get them for that very reason.
         let search = ListVmBackups { vm: Some(id.to_string()), ..ListVmBackups::default() };
-        Ok(match self.search_backups(&own_identity(), search).await {
+        Ok(match self.search_backups(&node_as_caller(), search).await {
             Ok(list) if !list.backups.is_empty() => Leftovers::Found,
             Ok(list) if list.problems.is_empty() => Leftovers::None,
             _ => Leftovers::Unknown,

@@ -39,10 +39,8 @@ impl Serve<ImportVm> for Agent {
         let (target, source) = match request.source.clone() {
             VmSource::Archive { storage, name } => {
                 visibility.authorize_use(storage.path())?;
-                (
-                    self.locate_archives(caller, &storage, node).await?,
-                    ImportSource::Stored(visibility.archive_scope(&storage), name),
-                )
+                let target = self.locate_archives(caller, &storage, node).await?;
+                (target, ImportSource::Stored(visibility.archive_scope(&storage), name))
             }
             VmSource::Permit(id) => {
                 (self.resolve_target(node.unwrap_or(&self.id()))?, ImportSource::Local(id))
@@ -78,11 +76,9 @@ impl Serve<ImportVm> for Agent {
 
 impl Serve<UploadVm> for Agent {
     async fn serve(&self, caller: &Caller, request: UploadVm) -> ApiResult<DuplexReply> {
-        let request = request.for_node(request.node.clone().unwrap_or_else(|| self.id()));
-        Ok(match self.resolve_target(request.node.as_deref().unwrap_or_default())? {
-            Target::Here => request.into_session(self, caller, None),
-            Target::There(other) => request.into_session(self, caller, Some(other)),
-        })
+        let node = request.node.clone().unwrap_or_else(|| self.id());
+        let target = self.resolve_target(&node)?;
+        Ok(request.for_node(node).into_session(self, caller, target))
     }
 }
 
@@ -102,8 +98,7 @@ impl UploadRequest for UploadVm {
         let _permit = agent.images.acquire_permit()?;
         let head = data.peek(HEAD_BYTES).await?;
         let source = ImportSource::Upload(printable(&self.file_name));
-        let planned = agent.plan_import(caller, source, options, Some(&head)).await;
-        let (import, accepted) = planned?;
+        let (import, accepted) = agent.plan_import(caller, source, options, Some(&head)).await?;
 
         let socket = data.socket.clone();
         for part in serde_json::json!(accepted).to_string().as_bytes().chunks(UPLOAD_CHUNK_BYTES) {
@@ -130,7 +125,7 @@ impl Agent {
         mut options: ImportOptions,
         head: Option<&[u8]>,
     ) -> ApiResult<(ImportJob, VmTask)> {
-        // Only the source says which kind of guest it is.
+        // Only the source says which kind of guest it is, so until it is read, either kind will do.
         let visibility = self.visibility_filter(caller);
         let node = &self.id();
         let authorize =
@@ -144,6 +139,7 @@ impl Agent {
             planner = planner.with_source_storage(&scope.storage);
         }
 
+        // Read the source, and choose the storage, the networks and the identity.
         let inspection = ImportRequest::Inspect(source.clone(), options.clone().into());
         let VmOutcome::Source(vm) =
             self.vms.query_import(inspection, planner.context.clone(), head).await?
@@ -160,6 +156,7 @@ impl Agent {
         let Identity { id, inheritance, may_inherit_backups, differences, notes } =
             self.check_identity(caller, &source, &vm, &options).await?;
 
+        // A dry run yields the plan. The differences that only the agent knows of are added to it.
         let mut context = planner.context.clone();
         context.unused_macs = self.unused_mac_addresses(context.mac_prefix.as_deref()).await;
         let mut order = ImportOrder { source, digest: vm.digest, id, options, may_inherit_backups };
@@ -198,17 +195,8 @@ impl Agent {
             plan: (*plan).clone(),
             notes: [planner.notes, notes].concat(),
         };
-        Ok((
-            ImportJob {
-                order,
-                context,
-                plan: *plan,
-                warnings,
-                inheritance,
-                user: self.caller_label(caller),
-            },
-            accepted,
-        ))
+        let user = self.caller_label(caller);
+        Ok((ImportJob { order, context, plan: *plan, warnings, inheritance, user }, accepted))
     }
 }
 

@@ -64,10 +64,14 @@ impl Planner<'_> {
             let storages = self.storages_for(&image, options)?;
             options.image = Some(self.place_catalog_image(entry, &storages).await?);
         }
-        if !Capabilities::of(self.kind).has_virtual_hardware {
-            return Ok(());
+        if Capabilities::of(self.kind).has_virtual_hardware {
+            self.choose_cpu_for(&image, options).await?;
         }
+        Ok(())
+    }
 
+    /// Chooses a CPU model for an image that needs x86-64-v3, unless the options name one.
+    async fn choose_cpu_for(&mut self, image: &ImageRef, options: &mut VmOptions) -> ApiResult<()> {
         let Some(entry) = catalog::find_origin(image.as_str()) else { return Ok(()) };
         if !catalog::needs_x86_64_v3(image.as_str()) {
             return Ok(());
@@ -80,6 +84,7 @@ impl Planner<'_> {
             }
             return Ok(());
         }
+
         let host = self.offer().await?;
         let usable = V3_CPUS.into_iter().find(|model| {
             host.cpus.iter().any(|cpu| cpu == model) && (host.kvm || *model != "host")
@@ -134,6 +139,8 @@ impl Planner<'_> {
     ) -> ApiResult<ImageRef> {
         let node = self.context.node.clone();
         let name = entry.name;
+
+        // Look for the image on this node, and collect the places to which it could be added.
         let mut targets = Vec::new();
         let mut first_error = None;
         for id in storages {
@@ -171,6 +178,8 @@ impl Planner<'_> {
             ));
             return Err(unavailable_here(error));
         };
+
+        // No node has the image, so the job downloads it.
         let mirror = catalog_mirror(&*require_membership(&self.agent.node)?).await?;
         let url = entry.url(mirror.as_deref());
         self.notes.push(format!("{node} first downloads {url} as {image}"));

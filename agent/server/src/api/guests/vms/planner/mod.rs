@@ -242,9 +242,7 @@ impl<'a> Planner<'a> {
 
         let default = self.choose_default_storage(preferred).await?;
         for disk in disks {
-            if disk.storage.is_none() {
-                disk.storage = Some(default.clone());
-            }
+            disk.storage.get_or_insert_with(|| default.clone());
         }
         Ok(())
     }
@@ -333,14 +331,9 @@ impl<'a> Planner<'a> {
         plan: &VmDetails,
         vm: Option<&VmDetails>,
     ) -> ApiResult<()> {
+        let old_nics = vm.map(|vm| vm.nets.as_slice()).unwrap_or_default();
         for nic in &plan.nets {
-            let is_already_used = match vm {
-                Some(vm) => {
-                    vm.nets.iter().any(|old| old.network == nic.network && old.tag == nic.tag)
-                }
-                None => false,
-            };
-            if !is_already_used {
+            if !old_nics.iter().any(|old| old.network == nic.network && old.tag == nic.tag) {
                 self.check_inherited_network(nic).await?;
             }
         }
@@ -398,20 +391,10 @@ impl<'a> Planner<'a> {
         is_dry_run: bool,
         follow_up: Option<FollowUp>,
     ) -> VmTask {
-        let Self {
-            agent,
-            visibility,
-            settings,
-            mut context,
-            notes,
-            mut warnings,
-            fetches,
-            pool,
-            ..
-        } = self;
+        let Self { agent, mut context, notes, mut warnings, fetches, pool, .. } = self;
         let cards = connected_cards(&request, &plan);
         if !cards.is_empty() {
-            warnings.extend(address_warnings(&cards, &plan, &settings).await);
+            warnings.extend(address_warnings(&cards, &plan, &self.settings).await);
             let adds_no_card =
                 matches!(&request, VmRequest::Change(_, changes) if changes.add_nets.is_empty());
             if !is_dry_run && !adds_no_card {
@@ -422,7 +405,7 @@ impl<'a> Planner<'a> {
         plan.warnings.extend(warnings.iter().cloned());
 
         let node = context.node.clone();
-        let user = agent.caller_label(&visibility.caller);
+        let user = agent.caller_label(&self.visibility.caller);
         let task = if is_dry_run {
             None
         } else {

@@ -29,7 +29,9 @@ impl Serve<ListImpact> for Agent {
             for node in self.cluster_usage(caller).await? {
                 match &node.vms {
                     Ok(vms) => analysis.add_vms(&node.host, vms),
-                    Err(_) => analysis.add_unknown_vms(&node.host, &names(&node, &visibility)),
+                    Err(_) => {
+                        analysis.add_unknown_vms(&node.host, &visible_names(&node, &visibility))
+                    }
                 }
             }
         }
@@ -70,7 +72,7 @@ fn begin_analysis(
 }
 
 /// Returns the last known names of a node's VMs, as far as the caller may see them.
-fn names(node: &NodeUsage, visibility: &VisibilityFilter) -> Vec<String> {
+fn visible_names(node: &NodeUsage, visibility: &VisibilityFilter) -> Vec<String> {
     let mut names = Vec::new();
     for (id, name) in &node.listed {
         if visibility.is_allowed(AUDIT.on(vm_resource(&node.host.id, id))) {

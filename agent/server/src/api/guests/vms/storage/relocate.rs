@@ -38,8 +38,7 @@ impl Serve<RelocateVm> for Agent {
         }
         let context = self.context_with_directory(&storage, &directory).await?;
         let check = VmRequest::Relocate(uuid.clone(), storage.clone(), RelocationStep::Check);
-        let checked = self.vms.query_vm(check, context.clone()).await;
-        let plan = checked?;
+        let plan = self.vms.query_vm(check, context.clone()).await?;
 
         let mut task = None;
         if step != RelocationStep::Check {

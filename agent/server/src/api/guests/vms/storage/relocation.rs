@@ -94,15 +94,8 @@ impl Serve<MoveStorage> for Agent {
         let task = task.by(&self.caller_label(caller));
         let spec = JobSpec::cancellable(task, Privilege::SettingsModify, CANCEL_EFFECT);
         let job = self.jobs().start(spec, |job| {
-            MoveJob {
-                agent: self.clone(),
-                caller: caller.clone(),
-                job,
-                change,
-                vms,
-                unchecked_nodes,
-            }
-            .run()
+            let agent = self.clone();
+            MoveJob { agent, caller: caller.clone(), job, change, vms, unchecked_nodes }.run()
         });
         Ok(StorageMove { task: Some(job.saved_id().await), vms: names })
     }
@@ -122,10 +115,10 @@ impl PathChange {
         let document = replica.document(&path).filter(|document| document.exists());
         let document = document.ok_or_else(|| no_document_error(&request.path))?;
         let fields = effective_fields(&path, document, roster);
-        let old_directory = text(&fields, "path");
+        let old_directory = text_field(&fields, "path");
 
         let mut set = Fields::from([("path".to_owned(), request.directory.clone().into())]);
-        if FilePath::new(&text(&fields, "is_mountpoint")) == FilePath::new(&old_directory) {
+        if FilePath::new(&text_field(&fields, "is_mountpoint")) == FilePath::new(&old_directory) {
             set.insert("is_mountpoint".to_owned(), request.directory.into());
         }
         let edit =
@@ -142,7 +135,7 @@ impl PathChange {
             schedule.storage == storage && schedule.pinned_storage(replica, roster).is_ok()
         });
         Ok(Self {
-            directory: text(&fields_after_edit(Some(document), &edit), "path"),
+            directory: text_field(&fields_after_edit(Some(document), &edit), "path"),
             nodes: fields.get("nodes").and_then(|nodes| Vec::deserialize(nodes).ok()),
             backup_jobs: jobs.into_keys().collect(),
             has_schedule,
@@ -245,13 +238,8 @@ impl MoveJob {
             compared.map_err(|error| cannot_follow(vm.uuid.as_str(), error))?;
         }
 
-        let backups = BackupCheck {
-            agent: &self.agent,
-            caller: &self.caller,
-            storage,
-            old_directory,
-            directory,
-        };
+        let Self { agent, caller, .. } = &self;
+        let backups = BackupCheck { agent, caller, storage, old_directory, directory };
         let expected_backups = backups.expected().await?;
         self.check_no_new_follower().await?;
         self.check_cancelled()?;
@@ -339,13 +327,8 @@ impl MoveJob {
             prepare_edits(replica, edits, write_options(visibility))
         };
         let visibility = self.agent.visibility_filter(&self.caller);
-        let committed = commit_and_wait(
-            &self.agent.node,
-            &visibility,
-            self.change.wait,
-            self.change.timeout,
-            decide,
-        );
+        let PathChange { wait, timeout, .. } = self.change;
+        let committed = commit_and_wait(&self.agent.node, &visibility, wait, timeout, decide);
         single_write_outcome(committed.await?)
     }
 
@@ -382,7 +365,7 @@ fn write_options(visibility: &VisibilityFilter) -> WriteOptions<'_> {
     WriteOptions { revert: RevertScope::OneField, ..WriteOptions::new(visibility) }
 }
 
-fn text(fields: &Fields, name: &str) -> String {
+fn text_field(fields: &Fields, name: &str) -> String {
     fields.get(name).and_then(Value::as_str).unwrap_or_default().to_owned()
 }
 

@@ -7,7 +7,6 @@ use peerage_access_proto::Caller;
 use peerage_api::cluster::members::MemberState;
 use peerage_api::guests::vms::vm_resource;
 use peerage_api::settings::impact::ListVmUsage;
-use peerage_api::target::Target as Selector;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::{VmId, VmOutcome, VmRequest, VmUsage, VolumeUsage};
 use peerage_inventory::{Engine, Health, Inventory};
@@ -46,16 +45,14 @@ impl Agent {
     /// Asks each node that may have VMs what they use.
     pub(super) async fn cluster_usage(&self, caller: &Caller) -> ApiResult<Vec<NodeUsage>> {
         require_membership(&self.node)?;
-        let nodes = self.matching_nodes(&Selector::default());
-        let ids = Vec::from_iter(nodes.iter().map(|node| node.id));
-        let inventories = self.guests.fetch_guests(&ids).await;
+        let nodes = self.all_nodes();
+        let inventories = self.fetch_guests_of(&nodes).await;
         let deadline = Instant::now() + TIMEOUT;
 
         let mut queries = Vec::new();
         for node in nodes {
             let inventory = inventories.get(&node.id).map(|guests| &*guests.inventory);
-            let has_no_vms = inventory.is_some_and(lacks_vms);
-            if has_no_vms {
+            if inventory.is_some_and(lacks_vms) {
                 continue;
             }
             let listed = inventory.map(listed_vms).unwrap_or_default();
@@ -83,8 +80,7 @@ impl Agent {
             return self.ask(caller, other, &request).await;
         }
         let context = self.vms.settings().await?.context_with_disabled();
-        let outcome = self.vms.query(VmRequest::ListUsage, context).await;
-        match outcome? {
+        match self.vms.query(VmRequest::ListUsage, context).await? {
             VmOutcome::Usage(vms) => Ok(self.redact_usage(caller, vms)),
             _ => Err(unexpected_outcome()),
         }
