@@ -233,9 +233,9 @@ pub(super) async fn skip_waiting(view: View, Path(id): Path<String>) -> Response
 
 pub(super) async fn show_results(view: View, Path(id): Path<String>) -> Response {
     let labels = &view.messages().guests;
-    let own_labels = &view.messages().guest_pages;
+    let page_labels = &view.messages().guest_pages;
     let Some(batch) = find(&view, &id) else {
-        return view.render_error_page(&ApiError::new(ErrorCode::NotFound, own_labels.batch_gone));
+        return view.render_error_page(&ApiError::new(ErrorCode::NotFound, page_labels.batch_gone));
     };
     let steps = lock(&batch.steps).clone();
     let title = (labels.do_to)((batch.label)(view.messages()), batch.guests.len());
@@ -260,8 +260,8 @@ pub(super) async fn show_results(view: View, Path(id): Path<String>) -> Response
                 }
                 @if steps.iter().any(|step| matches!(step, Step::Waiting)) {
                     form.foot method="post" action=(url(&id)) {
-                        button.btn { (own_labels.skip_waiting) }
-                        span.why { ((own_labels.one_at_a_time)(&view.agent.names().0)) }
+                        button.btn { (page_labels.skip_waiting) }
+                        span.why { ((page_labels.one_at_a_time)(&view.agent.names().0)) }
                     }
                 }
             }

@@ -195,10 +195,8 @@ pub(super) async fn preview_or_start(view: View, Form(form): Form<SelectionForm>
             }
         }
     }
-    with_error_status(
-        error.as_ref(),
-        render_preview(&view, job, &form, &preview, error.as_ref()).await,
-    )
+    let page = render_preview(&view, job, &form, &preview, error.as_ref()).await;
+    with_error_status(error.as_ref(), page)
 }
 
 fn start(

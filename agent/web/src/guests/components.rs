@@ -58,6 +58,26 @@ pub(super) fn render_state_badge(view: &View, guest: &Guest) -> Markup {
     }
 }
 
+/// Renders a warning notice around some paragraphs.
+pub(super) fn render_warning_notice(paragraphs: &Markup) -> Markup {
+    html! { div.notice.warned { i.g.warn aria-hidden="true" {} div { (paragraphs) } } }
+}
+
+/// Renders a table whose last column has each row's buttons, or `if_empty` if there are no rows.
+pub(crate) fn render_action_table(
+    view: &View,
+    headings: &[&str],
+    rows: &Markup,
+    if_empty: &str,
+) -> Markup {
+    if rows.0.is_empty() {
+        return html! { div.body { p.soft { (if_empty) } } };
+    }
+    let mut columns = Vec::from_iter(headings.iter().map(|label| Column::new("", label)));
+    columns.push(Column::actions(view));
+    html! { table.list.cards { thead { tr { (view.render_headings(&columns)) } } tbody { (rows) } } }
+}
+
 /// Returns the form value that identifies a guest.
 pub(super) fn guest_form_value(guest: &Guest) -> String {
     format!("{}/{}/{}", guest.node_id, guest.engine, guest.key)
@@ -179,7 +199,6 @@ pub(super) fn render_guest_table<'g>(
     statistics: &Statistics,
     rows: Rows,
 ) -> Markup {
-    let selectable = rows == Rows::Selectable;
     let labels = &view.messages().guests;
     let columns = [
         Column::new("guest", labels.guest),
@@ -195,7 +214,7 @@ pub(super) fn render_guest_table<'g>(
         table.cards.rows {
             thead {
                 tr {
-                    @if selectable {
+                    @if rows == Rows::Selectable {
                         th.pick {
                             input.js-only type="checkbox" data-all="guest"
                                 aria-label=(labels.select_page);
@@ -204,23 +223,20 @@ pub(super) fn render_guest_table<'g>(
                     (view.render_headings(&columns))
                 }
             }
-            tbody data-calm { @for guest in guests { (render_guest_row(view, guest, statistics.of(guest), selectable)) } }
+            tbody data-calm {
+                @for guest in guests { (render_guest_row(view, guest, statistics.of(guest), rows)) }
+            }
         }
     }
 }
 
-fn render_guest_row(
-    view: &View,
-    guest: &Guest,
-    vm: Option<&VmStatistics>,
-    selectable: bool,
-) -> Markup {
+fn render_guest_row(view: &View, guest: &Guest, vm: Option<&VmStatistics>, rows: Rows) -> Markup {
     let (icon, kind) = view.guest_kind(guest);
     let labels = &view.messages().guests;
     let value = guest_form_value(guest);
     html! {
         tr data-key=(value) {
-            @if selectable {
+            @if rows == Rows::Selectable {
                 td.pick {
                     input type="checkbox" name="guest" value=(value)
                         aria-label=((view.messages().nodes.select)(&guest.name));

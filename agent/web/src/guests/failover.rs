@@ -10,6 +10,7 @@ use peerage_api::guests::failover::{
 };
 use peerage_api::{ApiError, Operation as _};
 
+use super::components::render_warning_notice;
 use crate::menu::Page;
 use crate::page::with_error_status;
 use crate::state::render_node_link;
@@ -54,13 +55,13 @@ async fn render_page(view: &View, error: Option<&ApiError>) -> Response {
         div.stack data-live[is_changing] {
             @if let Some(error) = error { (view.render_error(error)) }
             @if let Some(order) = &status.disarmed {
-                (render_warning(&html! {
+                (render_warning_notice(&html! {
                     p.break #disarmed { b { ((labels.disarmed_by)(&order.by)) } }
                     @if let Some(reason) = &order.reason { p.break { (reason) } }
                 }))
             }
             @for shortage in &status.shortages {
-                (render_warning(&html! { p.break { (view.render_message(&shortage.message())) } }))
+                (render_warning_notice(&html! { p.break { (view.render_message(&shortage.message())) } }))
             }
             @if status.nodes.is_empty() && status.vms.is_empty() {
                 section.panel { div.nil {
@@ -76,13 +77,9 @@ async fn render_page(view: &View, error: Option<&ApiError>) -> Response {
     with_error_status(error, view.page_with_sidebar(labels.title, "failover", None, &content))
 }
 
-fn render_warning(paragraphs: &Markup) -> Markup {
-    html! { div.notice.warned { i.g.warn aria-hidden="true" {} div { (paragraphs) } } }
-}
-
 fn render_buttons(view: &View, status: &FailoverStatus) -> Markup {
     let labels = &view.messages().failover;
-    if view.denial_reason(DisarmFailover::PRIVILEGE.on(Resource::Root)).is_some() {
+    if !view.is_allowed(DisarmFailover::PRIVILEGE.on(Resource::Root)) {
         return Markup::default();
     }
     if status.disarmed.is_some() {

@@ -22,10 +22,8 @@ use crate::state::{guest_url, is_template};
 use crate::view::View;
 use crate::widgets::tag_style::render_named_tags;
 
-type GuestPath = Path<(String, Engine, String)>;
-
-pub(super) async fn show_guest(view: View, Path((node, engine, key)): GuestPath) -> Response {
-    match view.load_guest(GetGuest { node, engine, key }).await {
+pub(super) async fn show_guest(view: View, Path(lookup): Path<GetGuest>) -> Response {
+    match view.load_guest(lookup).await {
         Ok(detail) => render_guest_page(&view, &detail, None).await,
         Err(error) => view.render_error_page(&error),
     }
@@ -33,10 +31,10 @@ pub(super) async fn show_guest(view: View, Path((node, engine, key)): GuestPath)
 
 pub(super) async fn run_guest_action(
     view: View,
-    Path((node, engine, key)): GuestPath,
+    Path(lookup): Path<GetGuest>,
     Form(form): Form<PowerForm>,
 ) -> Response {
-    let detail = match view.load_guest(GetGuest { node, engine, key }).await {
+    let detail = match view.load_guest(lookup).await {
         Ok(detail) => detail,
         Err(error) => return view.render_error_page(&error),
     };
@@ -149,18 +147,18 @@ fn render_details(view: &View, detail: &GuestDetail, vm: &VmSummary, ssh: &Marku
 
 fn render_ids_and_paths(view: &View, GuestDetail { guest, path, .. }: &GuestDetail) -> Markup {
     let labels = &view.messages().guests;
-    let own_labels = &view.messages().guest_pages;
+    let page_labels = &view.messages().guest_pages;
     html! {
         details.advanced #ids {
-            summary { (own_labels.ids_and_paths) }
+            summary { (page_labels.ids_and_paths) }
             dl.kv.body {
                 (render_codes(labels.id, std::slice::from_ref(&guest.id)))
                 (render_codes(labels.mac, &guest.macs))
                 (render_codes(labels.rights_on, std::slice::from_ref(path)))
                 @if guest.engine == Engine::Libvirt {
-                    (render_codes(own_labels.first_disk, guest.image.as_slice()))
+                    (render_codes(page_labels.first_disk, guest.image.as_slice()))
                     @if let Some(bytes) = guest.memory_bytes {
-                        dt { (own_labels.host_memory) }
+                        dt { (page_labels.host_memory) }
                         dd { (ByteSize(bytes).to_binary_units()) }
                     }
                 }

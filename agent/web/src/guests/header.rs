@@ -1,21 +1,24 @@
 //! The header on every page of a guest, with its state and actions, and the same actions as the
 //! context menu of the tree.
 
-use axum::extract::Path;
 use axum::response::{Html, IntoResponse as _, Response};
 use maud::{Markup, html};
 use peerage_access_proto::Privilege;
 use peerage_api::guests::migration::MIGRATING_STATUS;
-use peerage_api::guests::{Engine, GetGuest, Guest, State};
+use peerage_api::guests::{Guest, State};
 use peerage_api::text::url_encoded;
 
 use super::components::render_state_badge;
+use super::guest_view::GuestView;
 use super::migrate::can_migrate;
 use super::power_menu::{Placement, PowerItem, possible_items};
 use super::vms;
 use crate::icons::Icon;
 use crate::state::{guest_url, is_template, render_node_link};
 use crate::view::View;
+
+/// The tabs of a guest that its context menu links to.
+const SHORTCUT_TABS: [&str; 3] = ["console", "snapshots", "backups"];
 
 impl View {
     /// Renders the header, and below it the task that the user has just started.
@@ -104,7 +107,7 @@ fn render_actions(view: &View, guest: &Guest) -> Markup {
             @if offers_migration(view, guest) {
                 a.btn #migrate href={ (url) "/migrate" } { (view.messages().migration.migrate) }
             }
-            (vms::render_vm_menu(view, guest, is_template(guest)))
+            (vms::render_vm_menu(view, guest))
             @for item in items { (item.render_form(view, guest, &place)) }
         }
     }
@@ -124,34 +127,20 @@ fn may_clone(view: &View, guest: &Guest) -> bool {
 }
 
 /// Returns a document with only the header. The parameter `back` is the page that shows it.
-pub(super) async fn show_header(
-    mut view: View,
-    Path((node, engine, key)): Path<(String, Engine, String)>,
-) -> Response {
-    let guest = match view.load_guest(GetGuest { node, engine, key }).await {
-        Ok(detail) => detail.guest,
-        Err(error) => return view.render_error_page(&error),
-    };
+pub(super) async fn show_header(GuestView { mut view, guest }: GuestView) -> Response {
     view.current_url = view.query_value("back").unwrap_or_else(|| guest_url(&guest));
     view.render_html_document(&guest.name, "", &view.render_guest_header(&guest))
 }
 
 /// Returns the contents of a guest's context menu. The parameter `back` is the page that shows it.
-pub(super) async fn show_context_menu(
-    view: View,
-    Path((node, engine, key)): Path<(String, Engine, String)>,
-) -> Response {
-    let guest = match view.load_guest(GetGuest { node, engine, key }).await {
-        Ok(detail) => detail.guest,
-        Err(error) => return view.render_error_page(&error),
-    };
+pub(super) async fn show_context_menu(GuestView { view, guest }: GuestView) -> Response {
     let url = guest_url(&guest);
     let back = view.query_value("back").unwrap_or_else(|| url.clone());
     let place = Placement { id_prefix: "context-", back: &back };
     let items = possible_items(&view, &guest);
     let tabs = view.guest_tabs(&guest);
     let shortcuts =
-        tabs.iter().filter(|tab| tab.3 && ["console", "snapshots", "backups"].contains(&tab.0));
+        tabs.iter().filter(|(segment, .., is_shown)| *is_shown && SHORTCUT_TABS.contains(segment));
     let menu = html! {
         a.break href=(url) { b { (guest.name) } }
         @for item in &items { (item.render_button(&view, &place, "")) }

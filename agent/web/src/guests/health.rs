@@ -8,6 +8,7 @@ use peerage_api::guests::health::{AcknowledgeVm, GetVmHealth, NodeVmProblem, VmP
 use peerage_api::guests::vms::vm_resource;
 use peerage_api::guests::{Engine, Guest};
 
+use super::components::render_warning_notice;
 use crate::page::VM_HEALTH_PATH;
 use crate::view::View;
 
@@ -21,10 +22,7 @@ pub(super) async fn show_health(view: View) -> Response {
         header.head { h1 { (labels.title) } }
         div.stack {
             @if !health.unknown.is_empty() {
-                div.notice.warned {
-                    i.g.warn aria-hidden="true" {}
-                    div { p { ((labels.unknown)(&health.unknown.join(", "))) } }
-                }
+                (render_warning_notice(&html! { p { ((labels.unknown)(&health.unknown.join(", "))) } }))
             }
             @if health.problems.is_empty() { section.panel { div.nil { p { (labels.none) } } } }
             @for entry in &health.problems { (render_problem(&view, entry)) }
@@ -60,25 +58,18 @@ fn render_problem(view: &View, NodeVmProblem { node, node_id, problem }: &NodeVm
         VmProblemKind::RestoredCopy => labels.allow_both,
         _ => labels.leave_off,
     };
-    html! {
-        div.notice.warned {
-            i.g.warn aria-hidden="true" {}
-            div {
-                p.break {
-                    a.named href={ "/guests/" (node_id) "/libvirt/" (uuid) } {
-                        (node) "/" (problem.name)
-                    }
-                }
-                p.break { b { (view.render_message(&problem.message)) } }
-                p.break { (view.render_message(&problem.remedy)) }
-                @if may_acknowledge {
-                    form method="post" action=(VM_HEALTH_PATH) {
-                        input type="hidden" name="node" value=(node_id);
-                        input type="hidden" name="uuid" value=(uuid);
-                        button.btn { (button) }
-                    }
-                }
+    render_warning_notice(&html! {
+        p.break {
+            a.named href={ "/guests/" (node_id) "/libvirt/" (uuid) } { (node) "/" (problem.name) }
+        }
+        p.break { b { (view.render_message(&problem.message)) } }
+        p.break { (view.render_message(&problem.remedy)) }
+        @if may_acknowledge {
+            form method="post" action=(VM_HEALTH_PATH) {
+                input type="hidden" name="node" value=(node_id);
+                input type="hidden" name="uuid" value=(uuid);
+                button.btn { (button) }
             }
         }
-    }
+    })
 }

@@ -16,7 +16,9 @@ use super::components::{
     Rows, Statistics, action_label, render_guest_table, render_problems_notice, sorted_guests,
 };
 use super::power;
-use super::vms::render_create_button;
+use super::vms::{
+    render_container_button, render_create_button, render_import_button, render_recover_button,
+};
 use crate::menu::Page;
 use crate::page::with_error_status;
 use crate::state::migration_duplicates;
@@ -72,23 +74,22 @@ async fn render_guest_list(
 ) -> Response {
     let labels = &view.messages().guests;
     let nodes = &view.messages().nodes;
+    let node_id = node.map(|node| node.id.as_str());
     let target = Target::of_guests(&query.q).map_err(ApiError::from);
     let mut guests: Vec<&Guest> = tree.iter().flat_map(|branch| &branch.guests).collect();
     let duplicates = migration_duplicates(guests.iter().copied());
     guests.retain(|guest| !duplicates.contains(guest));
-    let statistics = Statistics::load(view, node.map(|node| node.id.as_str())).await;
+    let statistics = Statistics::load(view, node_id).await;
     let count = guests.len();
-    let matching = match &target {
-        Ok(target) => {
-            let access = view.agent.sign_in().rights().policy().access;
-            let matching = guests
-                .iter()
-                .copied()
-                .filter(|guest| target.matches(&PooledGuest::new(guest, &access)));
-            sorted_guests(view, matching, &statistics)
-        }
-        Err(_) => Vec::new(),
-    };
+    let mut matching = Vec::new();
+    if let Ok(target) = &target {
+        let access = view.agent.sign_in().rights().policy().access;
+        let selected = guests
+            .iter()
+            .copied()
+            .filter(|guest| target.matches(&PooledGuest::new(guest, &access)));
+        matching = sorted_guests(view, selected, &statistics);
+    }
 
     // The bulk actions select from the whole cluster, so their filter must name the node.
     let filter = match node {
@@ -105,7 +106,6 @@ async fn render_guest_list(
     } else {
         render_problems_notice(view, tree)
     };
-    let facts = render_counts(view, &guests);
     let content = html! {
         div.stack {
             @if let Err(error) = &target { (view.render_error(error)) }
@@ -130,31 +130,27 @@ async fn render_guest_list(
         }
     };
 
-    let create = html! {
-        (super::vms::render_recover_button(view, None))
-        (super::vms::render_import_button(view))
-        (super::vms::render_container_button(view, node.map(|node| node.id.as_str())))
-        (render_create_button(view, node.map(|node| node.id.as_str())))
-    };
-    let page = match node {
-        None => view.render_section_page(Page::Guests, &facts, &create, &content),
-        Some(node) => {
-            let content = html! {
-                header.head {
-                    div { h1 { (labels.guests) } ul.facts { (facts) } }
-                    div.acts { (create) }
-                }
-                (content)
-            };
-            view.page_with_sidebar(
-                labels.guests,
-                Page::Guests.guide_topic(),
-                Some(&node.id),
-                &content,
-            )
-        }
-    };
+    let page = render_layout(view, node_id, &render_counts(view, &guests), &content);
     with_error_status(target.as_ref().err(), page)
+}
+
+/// Renders the page around the list: that of a node, or else that of the Data Center.
+fn render_layout(view: &View, node_id: Option<&str>, facts: &Markup, list: &Markup) -> Response {
+    let buttons = html! {
+        (render_recover_button(view, None))
+        (render_import_button(view))
+        (render_container_button(view, node_id))
+        (render_create_button(view, node_id))
+    };
+    if node_id.is_none() {
+        return view.render_section_page(Page::Guests, facts, &buttons, list);
+    }
+    let title = view.messages().guests.guests;
+    let content = html! {
+        header.head { div { h1 { (title) } ul.facts { (facts) } } div.acts { (buttons) } }
+        (list)
+    };
+    view.page_with_sidebar(title, Page::Guests.guide_topic(), node_id, &content)
 }
 
 /// Renders the hosts that are not set up. On those, an engine that denies access is part of the

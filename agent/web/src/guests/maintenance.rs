@@ -10,7 +10,7 @@ use peerage_api::guests::{DrainNode, DrainReport, Engine, ResumeNode, StepOutcom
 use peerage_api::text::url_encoded;
 use serde::Deserialize;
 
-use super::components::TOPIC;
+use super::components::{TOPIC, render_warning_notice};
 use crate::page::{render_checkbox, render_field};
 use crate::view::View;
 
@@ -88,14 +88,13 @@ fn render_plan_page(
     view: &View,
     node: &str,
     kind: PlanKind,
-    details: &ApiResult<DrainReport>,
+    plan: &ApiResult<DrainReport>,
 ) -> Response {
     let member = match view.find_member(node) {
         Ok(member) => member,
         Err(error) => return view.render_error_page(&error),
     };
     let labels = &view.messages().guests;
-    let plan = details.as_ref();
     let (title, explanation) = match kind {
         PlanKind::Drain => ((labels.drain_named)(&member.name), labels.drain_means),
         PlanKind::Resume => ((labels.end_named)(&member.name), labels.end_means),
@@ -106,12 +105,9 @@ fn render_plan_page(
         div.stack {
             @if let Err(error) = plan { (view.render_error(error)) }
             @for engine in plan.iter().flat_map(|plan| &plan.unseen) {
-                div.notice.warned {
-                    i.g.warn aria-hidden="true" {}
-                    div { p { (view.render_message(engine)) } }
-                }
+                (render_warning_notice(&html! { p { (view.render_message(engine)) } }))
             }
-            @if let Ok(details) = details { (view.render_vm_warnings(&details.vm_warnings)) }
+            @if let Ok(plan) = plan { (view.render_vm_warnings(&plan.vm_warnings)) }
             form.panel #plan method="post" action=(view.current_url) {
                 div.body {
                     p { (explanation) }
@@ -119,10 +115,8 @@ fn render_plan_page(
                         p.soft { (labels.no_steps) }
                     }
                 }
-                @if let Ok(plan) = plan {
-                    (render_steps(view, plan))
-                }
-                (render_options(view, kind, details))
+                @if let Ok(plan) = plan { (render_steps(view, plan)) }
+                (render_options(view, kind, plan))
                 div.foot {
                     button.btn.primary { (title) }
                     a.btn href={ "/nodes/" (member.id) } { (view.messages().shell.cancel) }
@@ -156,15 +150,15 @@ fn render_steps(view: &View, plan: &DrainReport) -> Markup {
 }
 
 /// Renders the form's fields. Migration is offered only if the plan has guests that it applies to.
-fn render_options(view: &View, kind: PlanKind, details: &ApiResult<DrainReport>) -> Markup {
+fn render_options(view: &View, kind: PlanKind, plan: &ApiResult<DrainReport>) -> Markup {
     let labels = &view.messages().guests;
     let migration = &view.messages().migration;
     let is_drain = kind == PlanKind::Drain;
     let may_migrate = view.is_allowed(Privilege::GuestMigrate.on(Resource::Root));
     let is_preview = view.query_value("migrate").is_some();
-    let has_migrated = details.as_ref().is_ok_and(|details| !details.migrated.is_empty());
-    let has_vms = details.as_ref().is_ok_and(has_migratable_guests);
-    let has_no_plan = details.is_err();
+    let has_migrated = plan.as_ref().is_ok_and(|plan| !plan.migrated.is_empty());
+    let has_vms = plan.as_ref().is_ok_and(has_migratable_guests);
+    let has_no_plan = plan.is_err();
     let reason_input = html! { input #reason name="reason" maxlength="200"; };
     html! {
         div.body {

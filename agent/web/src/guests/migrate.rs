@@ -40,14 +40,12 @@ enum Mode {
     Migrate,
 }
 
-type GuestPath = Path<(String, Engine, String)>;
-
 pub(super) async fn show_checks(
     view: View,
-    Path((node, engine, key)): GuestPath,
+    Path(lookup): Path<GetGuest>,
     Query(form): Query<MigrateForm>,
 ) -> Response {
-    match view.load_guest(GetGuest { node, engine, key }).await {
+    match view.load_guest(lookup).await {
         // Each refresh would run the checks again, on every node.
         Ok(detail) => render_page(&view.without_live_updates(), &detail.guest, &form, None).await,
         Err(error) => view.render_error_page(&error),
@@ -56,10 +54,10 @@ pub(super) async fn show_checks(
 
 pub(super) async fn migrate_guest(
     view: View,
-    Path((node, engine, key)): GuestPath,
+    Path(lookup): Path<GetGuest>,
     Form(form): Form<MigrateForm>,
 ) -> Response {
-    let guest = match view.load_guest(GetGuest { node, engine, key }).await {
+    let guest = match view.load_guest(lookup).await {
         Ok(detail) => detail.guest,
         Err(error) => return view.render_error_page(&error),
     };
@@ -127,10 +125,8 @@ async fn render_page(
     let url = format!("{}/migrate", guest_url(guest));
     let heading = html! { header.head { h2 { (labels.migrate) } } };
     if let Some(denied) = view.render_denied_notice(Privilege::GuestMigrate.on(guest.resource())) {
-        return with_error_status(
-            error,
-            view.render_guest_layout(guest, &html! { (heading) (denied) }),
-        );
+        let page = view.render_guest_layout(guest, &html! { (heading) (denied) });
+        return with_error_status(error, page);
     }
 
     let mut plan = submit(view, guest, form, Mode::Check).await;
@@ -140,14 +136,12 @@ async fn render_page(
         let page = view.render_guest_layout(guest, &html! { (heading) (not_set_up) });
         return with_error_status(error, page);
     }
+
+    let mut candidates = Vec::new();
     if let Ok(plan) = &mut plan {
         plan.candidates.retain(|candidate| !survey.lacks(&candidate.node));
         // List the nodes that can take the guest first.
         plan.candidates.sort_by_key(|candidate| candidate.checks.failure().is_some());
-    }
-
-    let mut candidates = Vec::new();
-    if let Ok(plan) = &plan {
         for candidate in &plan.candidates {
             let is_proposed = plan.target.as_ref() == Some(&candidate.node);
             candidates.push(render_candidate(view, candidate, is_proposed, &url));
@@ -301,10 +295,8 @@ fn render_checks(view: &View, checks: &[&MigrationCheck]) -> Markup {
     html! { ul.checks { @for check in checks { (render_check(view, check)) } } }
 }
 
-fn render_check(
-    view: &View,
-    MigrationCheck { check, result, message, .. }: &MigrationCheck,
-) -> Markup {
+fn render_check(view: &View, check: &MigrationCheck) -> Markup {
+    let MigrationCheck { check, result, message, .. } = check;
     let labels = &view.messages().migration;
     let (glyph, outcome) = match result {
         CheckResult::Ok => ("pass", labels.ok),

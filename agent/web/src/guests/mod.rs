@@ -6,6 +6,7 @@ mod components;
 pub(crate) mod console;
 mod failover;
 mod guest;
+mod guest_view;
 mod header;
 mod health;
 mod host_devices;
@@ -27,10 +28,11 @@ use axum::Router;
 use axum::routing::{get, post};
 use peerage_server::api::Agent;
 
-pub(super) use self::components::render_guest_search_results;
+pub(super) use self::components::{render_action_table, render_guest_search_results};
 pub(super) use self::node::{render_guest_and_tag_panels, render_maintenance_buttons};
 pub(super) use self::vms::{render_backup_panels, render_container_button, render_create_button};
 use crate::menu::Page;
+use crate::page::{MIGRATIONS_PATH, VM_HEALTH_PATH};
 
 pub(super) fn routes() -> Router<Agent> {
     Router::new()
@@ -40,7 +42,7 @@ pub(super) fn routes() -> Router<Agent> {
         .route(failover::DISARM_PATH, post(failover::disarm).get(failover::show_failover))
         .route(failover::ARM_PATH, post(failover::arm).get(failover::show_failover))
         .route("/guests", get(list::show_guest_list))
-        .route(crate::page::VM_HEALTH_PATH, get(health::show_health).post(health::acknowledge))
+        .route(VM_HEALTH_PATH, get(health::show_health).post(health::acknowledge))
         .route(power::PATH, post(power::preview_or_run_bulk_action).get(list::show_guest_list))
         .route(bulk_job::BulkJob::PATH, post(bulk_job::preview_or_start).get(list::show_guest_list))
         .route(batch::PATH, get(batch::show_results).post(batch::skip_waiting))
@@ -59,7 +61,7 @@ pub(super) fn routes() -> Router<Agent> {
             get(migrate::show_checks).post(migrate::migrate_guest),
         )
         .route(
-            crate::page::MIGRATIONS_PATH,
+            MIGRATIONS_PATH,
             get(migrations::show_migrations).post(migrations::resolve_migration),
         )
         .route("/nodes/{node}/guests", get(list::show_node_guests))

@@ -30,8 +30,7 @@ pub(super) async fn preview_or_run_bulk_action(
 ) -> Response {
     let action_name = form.value("action");
     let Some(action) = Action::ALL.into_iter().find(|action| action.as_str() == action_name) else {
-        let error = bad_request("there is no such action");
-        return view.render_error_page(&error);
+        return view.render_error_page(&bad_request("there is no such action"));
     };
     let filter = form.value("q");
     let guests = form.load_guests(&view).await;

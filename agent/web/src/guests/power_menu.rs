@@ -10,6 +10,7 @@ use peerage_api::guests::migration::{IN_DOUBT_STATUS, MIGRATING_STATUS};
 use peerage_api::guests::{Action, Guest, PowerRequirement};
 use serde::Deserialize;
 
+use super::components::action_label;
 use super::power_runner::{new_operation_id, run_on_one_guest};
 use crate::state::{guest_url, is_template};
 use crate::view::View;
@@ -55,7 +56,7 @@ fn all_items() -> Vec<PowerItem> {
 /// Returns the entries that the user can apply to the guest now.
 pub(super) fn possible_items(view: &View, guest: &Guest) -> Vec<PowerItem> {
     let mut items = all_items();
-    items.retain(|item| view.denial_reason(item.privilege().on(guest.resource())).is_none());
+    items.retain(|item| view.is_allowed(item.privilege().on(guest.resource())));
     items.retain(|item| item.is_possible(guest));
     items
 }
@@ -132,14 +133,8 @@ impl PowerItem {
     }
 
     fn label(self, view: &View) -> &'static str {
-        let labels = &view.messages().guests;
         match self {
-            Self::Power(Action::Start) => labels.start,
-            Self::Power(Action::Resume) => labels.resume,
-            Self::Power(Action::Stop) => labels.stop,
-            Self::Power(Action::Restart) => labels.restart,
-            Self::Power(Action::Pause) => labels.pause,
-            Self::Power(Action::Kill) => labels.kill,
+            Self::Power(action) => action_label(view, action),
             Self::Engine(action) => view.language.pick(action.label),
         }
     }
@@ -163,10 +158,10 @@ impl PowerItem {
     /// Renders the button, which submits or opens what [`render_form`](Self::render_form) renders.
     pub(super) fn render_button(self, view: &View, place: &Placement<'_>, class: &str) -> Markup {
         let form_id = self.form_id(place);
-        let asks = self.needs_confirmation();
+        let has_dialog = self.needs_confirmation();
         html! {
             button.(class).danger[self.is_destructive()] id={ (place.id_prefix) (self.name()) }
-                popovertarget=[asks.then_some(&form_id)] form=[(!asks).then_some(&form_id)]
+                popovertarget=[has_dialog.then_some(&form_id)] form=[(!has_dialog).then_some(&form_id)]
             {
                 (self.label(view))
             }

@@ -108,9 +108,8 @@ fn concurrency(view: &View) -> usize {
     }
 }
 
-/// Starts an action as a task, and waits for its outcome. If the
-/// task cannot be followed, this falls back to a plain request that waits for the action. The
-/// operation ID keeps the action from running twice.
+/// Starts an action as a task, and waits for its outcome. If the task cannot be followed, this falls
+/// back to a plain request that waits for the action. The operation ID keeps it from running twice.
 async fn run_as_task(agent: &Agent, caller: &Caller, request: PowerGuest) -> ApiResult<Powered> {
     let started = agent.serve_form(caller, StartPowerTask::from(request.clone())).await?;
     if let Some(outcome) = wait_for_outcome(agent, caller, &started.task).await {

@@ -15,11 +15,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Renders an entry of the description list, for a VM that has cloud-init settings and an address.
 /// The page does not test the command, and has no entry if the VM's node does not answer.
 pub(super) async fn render_ssh_command(view: &View, guest: &Guest) -> Markup {
-    if !guest.is_manageable() {
-        return html! {};
-    }
     let Ok(uuid) = guest.key.parse() else { return html! {} };
-    if guest.addresses.is_empty() || guest.age_s.is_some() {
+    if !guest.is_manageable() || guest.addresses.is_empty() || guest.age_s.is_some() {
         return html! {};
     }
     let request = GetVmSsh { node: guest.node_id.clone(), uuid, check: false };

@@ -4,12 +4,13 @@ use axum::extract::{Form, Path};
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
-use peerage_api::guests::{Engine, TagGuest, TagNode};
+use peerage_api::guests::{GetGuest, TagGuest, TagNode};
 use peerage_api::text::url_encoded;
 use serde::Deserialize;
 
 use crate::page::{render_field, render_panel};
 use crate::view::View;
+use crate::widgets::layout::Confirmation;
 use crate::widgets::tag_style::render_named_tags;
 
 /// The tags form. Only the difference is submitted to the API, so a concurrently added tag is
@@ -47,7 +48,7 @@ pub(super) fn render_tags_form(
     tags: &[String],
 ) -> Markup {
     let labels = &view.messages().guests;
-    if view.denial_reason(Privilege::NodeModify.on(resource)).is_some() {
+    if !view.is_allowed(Privilege::NodeModify.on(resource)) {
         return html! {
             @if !tags.is_empty() {
                 (render_panel(labels.tags, &html! { p { (render_named_tags(view, tags)) } }))
@@ -70,7 +71,7 @@ pub(super) fn render_tags_dialog(
     tags: &[String],
 ) -> Markup {
     let labels = &view.messages().guests;
-    let dialog = crate::widgets::layout::Confirmation {
+    let dialog = Confirmation {
         id: "tagging",
         title: labels.tags,
         action: &format!("{path}/tags"),
@@ -115,7 +116,7 @@ pub(super) async fn save_node_tags(
 
 pub(super) async fn save_guest_tags(
     view: View,
-    Path((node, engine, key)): Path<(String, Engine, String)>,
+    Path(GetGuest { node, engine, key }): Path<GetGuest>,
     Form(submitted): Form<TagsForm>,
 ) -> Response {
     let back =

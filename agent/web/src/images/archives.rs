@@ -18,9 +18,9 @@ use peerage_server::api::Agent;
 use super::forms::{UploadForm, render_upload};
 use super::{notice_for_storage, render_node_tabs, render_task};
 use crate::assets::UPLOAD_SCRIPT;
+use crate::guests::render_action_table;
 use crate::page::{render_field, with_error_status};
 use crate::view::View;
-use crate::widgets::table::Column;
 
 pub(crate) const IMPORT_PATH: &str = "/guests/import";
 pub(crate) const GUIDE_TOPIC: &str = "import";
@@ -47,11 +47,10 @@ async fn show_first_storage(view: View) -> Response {
     let storages = view.visible_items(ListArchiveStorages {}).await;
     let active = storages.iter().filter(|storage| !storage.nodes.is_empty());
     let active: Vec<_> = active.take(SEARCHED_STORAGES_MAX).collect();
-    let lists =
-        join_all(active.iter().map(|storage| {
-            view.call(ListArchives { node: None, storage: storage.id.clone().into() })
-        }))
-        .await;
+    let requests = active
+        .iter()
+        .map(|storage| ListArchives { node: None, storage: storage.id.clone().into() });
+    let lists = join_all(requests.map(|request| view.call(request))).await;
     let with_archives =
         lists.iter().position(|list| list.as_ref().is_ok_and(|list| !list.archives.is_empty()));
     if let Some(storage) = active.get(with_archives.unwrap_or(0)).copied().or(storages.first()) {
@@ -109,10 +108,8 @@ pub(super) async fn render_page(view: &View, id: &str) -> Response {
         script type="module" src=(UPLOAD_SCRIPT.path()) {}
         div.stack #content { (task) (body) }
     };
-    with_error_status(
-        list.as_ref().err(),
-        view.page_with_sidebar(labels.import_vm, GUIDE_TOPIC, None, &content),
-    )
+    let page = view.page_with_sidebar(labels.import_vm, GUIDE_TOPIC, None, &content);
+    with_error_status(list.as_ref().err(), page)
 }
 
 fn may_manage(view: &View, storage: &str) -> bool {
@@ -123,16 +120,13 @@ fn render_upload_form(view: &View, location: &ImageLocation) -> Markup {
     let labels = &view.messages().vm_import;
     let file = html! { input #upload-file type="file" required; };
     let fields = render_field("upload-file", view.messages().images.file, labels.file_help, &file);
-    render_upload(
-        view,
-        location,
-        &UploadForm {
-            route: "archives",
-            title: labels.upload_title,
-            needs_script: labels.needs_script,
-            fields,
-        },
-    )
+    let form = UploadForm {
+        route: "archives",
+        title: labels.upload_title,
+        needs_script: labels.needs_script,
+        fields,
+    };
+    render_upload(view, location, &form)
 }
 
 pub(super) fn render_archives(view: &View, list: &ArchiveList) -> Markup {
@@ -143,43 +137,33 @@ pub(super) fn render_archives(view: &View, list: &ArchiveList) -> Markup {
     let can_remove = may_manage(view, storage);
     let list_url = archives_url(storage);
     let node = url_encoded(node, false);
-    let columns = [
-        Column::new("", common.name),
-        Column::new("", common.size),
-        Column::new("", common.age),
-        Column::actions(view),
-    ];
+    let rows = html! {
+        @for archive in &list.archives {
+            @let name = &archive.name;
+            @let url = format!("{list_url}/{}", url_encoded(name.as_str(), false));
+            @let age_ms = view.agent.now_ms().saturating_sub(archive.modified_ms);
+            tr data-key=(name) {
+                td.lead-c.break {
+                    b { (name) }
+                    @if archive.backup { span.sub2 { (labels.backup) } }
+                }
+                td.nowrap data-th=(common.size) { (archive.size) }
+                td.nowrap data-th=(common.age) { (view.render_age(age_ms as f64 / 1e3)) }
+                td.do {
+                    @if can_import {
+                        a.btn.quiet.s-btn href={ (url) "/import?node=" (node) } { (labels.import) }
+                    }
+                    @if can_remove && !archive.backup {
+                        a.btn.quiet.s-btn href={ (url) "/remove?node=" (node) } { (common.remove) }
+                    }
+                }
+            }
+        }
+    };
     html! {
         section.panel #archives {
             header { h2 { (labels.archives) } }
-            @if list.archives.is_empty() {
-                div.body { p.soft { (labels.none) } }
-            } @else {
-                table.list.cards {
-                    thead { tr { (view.render_headings(&columns)) } }
-                    tbody { @for archive in &list.archives {
-                        @let name = &archive.name;
-                        @let url = format!("{list_url}/{}", url_encoded(name.as_str(), false));
-                        @let age_ms = view.agent.now_ms().saturating_sub(archive.modified_ms);
-                        tr data-key=(name) {
-                            td.lead-c.break {
-                                b { (name) }
-                                @if archive.backup { span.sub2 { (labels.backup) } }
-                            }
-                            td.nowrap data-th=(common.size) { (archive.size) }
-                            td.nowrap data-th=(common.age) { (view.render_age(age_ms as f64 / 1e3)) }
-                            td.do {
-                                @if can_import {
-                                    a.btn.quiet.s-btn href={ (url) "/import?node=" (node) } { (labels.import) }
-                                }
-                                @if can_remove && !archive.backup {
-                                    a.btn.quiet.s-btn href={ (url) "/remove?node=" (node) } { (common.remove) }
-                                }
-                            }
-                        }
-                    } }
-                }
-            }
+            (render_action_table(view, &[common.name, common.size, common.age], &rows, labels.none))
         }
     }
 }
@@ -212,10 +196,8 @@ async fn remove_archive(
     Path((storage, name)): Path<(String, ArchiveName)>,
 ) -> Response {
     let page = archives_url(&storage);
-    match view
-        .call(RemoveArchive { node: view.query_value("node"), storage: storage.into(), name })
-        .await
-    {
+    let request = RemoveArchive { node: view.query_value("node"), storage: storage.into(), name };
+    match view.call(request).await {
         Ok(job) => {
             // Most removals end within this short wait, and the next page reports the outcome.
             let _ = view.call(FollowTask::until_end(&job.task)).await;

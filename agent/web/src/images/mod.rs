@@ -101,21 +101,34 @@ async fn render_content(
             return archives::render_page(view, id).await;
         }
     }
+
     let node = match &list {
         Ok(list) => Some(list.location.node.clone()),
         Err(_) => view.query_value("node"),
     };
-    let not_set_up = match &list {
-        Ok(_) => None,
-        Err(_) => notice_for_storage(view, storage, node.as_deref()).await,
-    };
-    let storage_id = StorageId::from(id.to_owned());
-    let denial = view.render_denied_notice(Privilege::SettingsImages.on(storage_id.resource()));
-
-    let is_shared = storage.is_some_and(|storage| storage.shared);
-    let of_vms = match &list {
-        Ok(list) => render_vm_data(view, id, Some(&list.location.node), is_shared).await,
-        Err(_) => Markup::default(),
+    let body = match &list {
+        Ok(list) => {
+            let storage_id = StorageId::from(id.to_owned());
+            let denial =
+                view.render_denied_notice(Privilege::SettingsImages.on(storage_id.resource()));
+            let is_shared = storage.is_some_and(|storage| storage.shared);
+            let vm_data = render_vm_data(view, id, Some(&list.location.node), is_shared).await;
+            html! {
+                (table::render_images(view, list, denial.is_none()))
+                (vm_data)
+                @if let Some(found) = archives.ok().filter(|found| !found.archives.is_empty()) {
+                    (archives::render_archives(view, &found))
+                }
+                @match &denial {
+                    Some(why) => (why),
+                    None => (render_forms(view, &list.location, form, error)),
+                }
+            }
+        }
+        Err(error) => {
+            let not_set_up = notice_for_storage(view, storage, node.as_deref()).await;
+            not_set_up.unwrap_or_else(|| view.render_error(error))
+        }
     };
 
     let content = html! {
@@ -128,29 +141,11 @@ async fn render_content(
                 }
             }
         } }
-        @if let Some(storage) = storage {
-            @if !storage.shared || list.is_err() {
-                (render_node_tabs(view, storage, &content_url(id), node.as_deref()))
-            }
+        @if let Some(storage) = storage.filter(|storage| !storage.shared || list.is_err()) {
+            (render_node_tabs(view, storage, &content_url(id), node.as_deref()))
         }
         script type="module" src=(UPLOAD_SCRIPT.path()) {}
-        div.stack #content {
-            (task)
-            @match &list {
-                Ok(list) => {
-                    (table::render_images(view, list, denial.is_none()))
-                    (of_vms)
-                    @if let Some(found) = archives.ok().filter(|found| !found.archives.is_empty()) {
-                        (archives::render_archives(view, &found))
-                    }
-                    @match &denial {
-                        Some(why) => (why),
-                        None => (render_forms(view, &list.location, form, error)),
-                    }
-                }
-                Err(error) => (not_set_up.unwrap_or_else(|| view.render_error(error))),
-            }
-        }
+        div.stack #content { (task) (body) }
     };
     let page = view.page_with_sidebar(labels.content, GUIDE_TOPIC, None, &content);
     with_error_status(error.or(list.as_ref().err()), page)
@@ -181,14 +176,14 @@ async fn render_without_images(
 ) -> Response {
     let title = view.messages().images.content;
     let is_shared = false;
-    let of_vms = render_vm_data(view, id, view.query_value("node").as_deref(), is_shared).await;
+    let vm_data = render_vm_data(view, id, view.query_value("node").as_deref(), is_shared).await;
     let content = html! {
         header.head { div { h1 { (title) } ul.facts { li { (id) } } } }
         div.stack #content {
             (task)
-            (of_vms)
+            (vm_data)
             @if let Some(list) = &archives { (archives::render_archives(view, list)) }
-            @if of_vms.0.is_empty() && archives.is_none() {
+            @if vm_data.0.is_empty() && archives.is_none() {
                 section.panel { p.body.soft { (view.messages().guest_pages.no_content) } }
             }
         }

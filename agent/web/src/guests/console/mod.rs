@@ -11,12 +11,13 @@ use peerage_access_proto::{Privilege, Requirement, Resource};
 use peerage_api::guests::consoles::{
     ConsoleKind, GuestConsole, ListConsoles, UnsupportedError, console_error,
 };
-use peerage_api::guests::{Engine, GetGuest, Guest, State};
+use peerage_api::guests::{Engine, Guest, State};
 use peerage_api::{ApiError, ApiResult, ROOT};
 use peerage_server::api::{Agent, authorize};
 use peerage_server::http::{ConsolePage, require_caller};
 
 use self::libraries::Library;
+use super::guest_view::GuestView;
 use crate::assets::CONSOLE_SCRIPT;
 use crate::page::with_inline_code;
 use crate::state::{guest_url, is_template};
@@ -31,14 +32,7 @@ pub(crate) fn routes() -> Router<Agent> {
         .route(libraries::ROUTE, get(libraries::serve_file))
 }
 
-async fn show_guest_console(
-    view: View,
-    Path((node, engine, key)): Path<(String, Engine, String)>,
-) -> Response {
-    let guest = match view.load_guest(GetGuest { node, engine, key }).await {
-        Ok(detail) => detail.guest,
-        Err(error) => return view.render_error_page(&error),
-    };
+async fn show_guest_console(GuestView { view, guest }: GuestView) -> Response {
     if let Err(error) = require(&view, Privilege::GuestConsole.on(guest.resource())) {
         return view.render_error_page(&error);
     }
@@ -58,7 +52,7 @@ async fn show_guest_console(
     let panel = if let Some(notice) = not_set_up {
         notice
     } else if offered.is_empty() {
-        view.render_error(&console_error(UnsupportedError::Engine(engine)))
+        view.render_error(&console_error(UnsupportedError::Engine(guest.engine)))
     } else if let Some(kind) = chosen {
         render_console(&view, *kind, socket_path).await
     } else if let [only_kind] = offered {
@@ -133,7 +127,7 @@ async fn render_console_error(view: View, Form(error): Form<ApiError>) -> Html<S
     Html(view.render_error(&error).into_string())
 }
 
-/// Fails unless the user has `right`.
+/// Fails unless the user meets `requirement`.
 fn require(view: &View, requirement: Requirement<'_>) -> ApiResult<()> {
     let policy = view.agent.sign_in().rights().policy();
     let caller = require_caller(&view.request_context)?;

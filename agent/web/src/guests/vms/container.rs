@@ -17,7 +17,7 @@ use super::widgets::{Group, Widgets, render_warning};
 use crate::page::with_inline_code;
 use crate::view::View;
 
-fn own_controls(mut controls: Vec<NamedControl>) -> Vec<NamedControl> {
+fn container_controls(mut controls: Vec<NamedControl>) -> Vec<NamedControl> {
     controls.retain(|(name, _)| container_has_field(name));
     controls
 }
@@ -34,7 +34,7 @@ pub(super) fn render_create_fields(widgets: &Widgets<'_>, offer: &NodeOffer<'_>)
         (widgets.storage_select(host, labels.storage_of_image))
         (render_sizes(widgets, host, device_controls(DISK_FIELDS)))
         (render_network_select(widgets, offer))
-        (render_common(widgets, host, own_controls(device_controls(NIC_FIELDS))))
+        (render_common(widgets, host, container_controls(device_controls(NIC_FIELDS))))
         (widgets.field("start", labels.start).checkbox())
         (widgets.field("onboot", labels.onboot).checkbox())
     };
@@ -59,7 +59,7 @@ pub(super) fn render_create_fields(widgets: &Widgets<'_>, offer: &NodeOffer<'_>)
 /// Renders the controls that apply to a container, each with its default.
 fn render_sizes(widgets: &Widgets<'_>, host: &VmHost, controls: Vec<NamedControl>) -> Markup {
     html! {
-        @for (name, control) in own_controls(controls) {
+        @for (name, control) in container_controls(controls) {
             @let default = match name {
                 DISK_SIZE => Some(DEFAULT_DISK.to_string()),
                 _ if name == HardwareItem::Memory.as_str() => Some(DEFAULT_MEMORY.to_string()),

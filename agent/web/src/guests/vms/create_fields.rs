@@ -99,9 +99,7 @@ pub(super) fn image_choices(widgets: &Widgets<'_>, images: &ImageOffers) -> Choi
     // An image that was chosen for another node stays chosen. Review says if it is out of reach.
     if let Ok(Some(chosen)) = widgets.entries.parse::<ImageRef>("image") {
         let chosen = chosen.to_string();
-        if sources.options.iter().all(|option| option.value != chosen) {
-            sources = sources.option(&chosen, &chosen);
-        }
+        sources = sources.option_if_missing(&chosen, &chosen);
     }
     sources
 }
@@ -185,8 +183,9 @@ fn placed_in(placement: Placement, mut controls: Vec<NamedControl>) -> Vec<Named
 /// Renders the settings that few VMs need. The group starts open if it has an entry or the error.
 fn render_rare(widgets: &Widgets<'_>, host: &VmHost) -> Markup {
     let view = widgets.view;
-    let all = [vm_controls(), device_controls(DISK_FIELDS), device_controls(NIC_FIELDS)].concat();
-    let controls = placed_in(Placement::Rare, all);
+    let controls =
+        [vm_controls(), device_controls(DISK_FIELDS), device_controls(NIC_FIELDS)].concat();
+    let controls = placed_in(Placement::Rare, controls);
     let names: Vec<&str> = controls.iter().map(|(name, _)| *name).collect();
     let examples = [HardwareItem::CpuFlags, HardwareItem::Spice, HardwareItem::Watchdog];
     let examples: Vec<&str> = examples.iter().map(|item| item_label(view, item)).collect();

@@ -14,7 +14,6 @@ use peerage_api::guests::vms::{CdDetails, DiskDetails, HardwareItem, NicDetails,
 
 use super::cloud_init_edit::join;
 use super::fields::{row_label, value_label};
-use super::widgets::render_warning;
 use crate::view::View;
 
 /// The names of the hardware fields of a VM that a container has too.
@@ -43,14 +42,6 @@ fn row(item: HardwareItem, label: &str, value: Markup) -> Row {
 
 pub(super) fn named_row(name: &str, label: &str, value: Markup) -> Row {
     row(HardwareItem::Named(name.to_owned()), label, value)
-}
-
-fn device_rows(view: &View, vm: &VmDetails) -> Vec<Row> {
-    let label = view.messages().passthrough.host_device;
-    let rows = vm.devices.iter().map(|device| {
-        named_row(&device.name.item(), &format!("{label} ({})", device.name), html! { (device) })
-    });
-    rows.collect()
 }
 
 /// Returns the row that shows a hardware field and the fields that are related to it.
@@ -108,8 +99,8 @@ fn render_other_fields<Options, Details>(
 
 /// Returns the main field of each row that the VM's node reports.
 fn main_fields(vm: &VmDetails) -> impl Iterator<Item = &'static VmField> {
-    let own = VM_FIELDS.iter().filter(|field| has_field(vm, field.item.as_str()));
-    own.filter(|field| field.row == field.item && (field.get)(vm).is_some())
+    let fields = VM_FIELDS.iter().filter(|field| has_field(vm, field.item.as_str()));
+    fields.filter(|field| field.row == field.item && (field.get)(vm).is_some())
 }
 
 /// Returns whether this kind of guest has the hardware field with this name.
@@ -161,7 +152,10 @@ pub(super) fn hardware_rows(view: &View, vm: &VmDetails, stage: VmStage) -> Vec<
         let label = format!("{} ({})", labels.card, card.name);
         rows.push(named_row(&card.name, &label, render_card(view, card, stage)));
     }
-    rows.extend(device_rows(view, vm));
+    for device in &vm.devices {
+        let label = format!("{} ({})", view.messages().passthrough.host_device, device.name);
+        rows.push(named_row(&device.name.item(), &label, html! { (device) }));
+    }
     rows
 }
 
@@ -172,10 +166,13 @@ pub(super) fn option_rows(view: &View, vm: &VmDetails) -> Vec<Row> {
     let protection =
         row(HardwareItem::Protection, labels.protection, render_flag(view, vm.protection));
     if let Some(details) = &vm.container {
-        return [onboot, protection]
-            .into_iter()
-            .chain(container_option_rows(view, details))
-            .collect();
+        let labels = &view.messages().containers;
+        let nesting = named_row("nesting", labels.nesting, render_flag(view, details.nesting));
+        let mut rows = vec![onboot, protection, nesting];
+        if let Some(uid) = details.root_uid {
+            rows.push(named_row("root-uid", labels.root_uid, html! { (uid) }));
+        }
+        return rows;
     }
 
     let mut rows = vec![
@@ -290,10 +287,6 @@ pub(super) fn render_flag(view: &View, is_on: bool) -> Markup {
     html! { (if is_on { view.messages().forms.yes } else { view.messages().forms.no }) }
 }
 
-pub(super) fn render_warnings(view: &View, vm: &VmDetails) -> Markup {
-    html! { @for warning in &vm.warnings { (render_warning(&view.render_message(warning))) } }
-}
-
 /// Returns whether a container has the hardware field with this name.
 pub(super) fn container_has_field(name: &str) -> bool {
     CONTAINER_FIELDS.contains(&name)
@@ -315,15 +308,6 @@ fn mount_rows(view: &View, container: &ContainerDetails) -> Vec<Row> {
         };
         let label = format!("{} ({})", labels.directory, mount.path);
         rows.push(named_row(&format!("{MOUNT_PREFIX}{}", mount.path), &label, value));
-    }
-    rows
-}
-
-fn container_option_rows(view: &View, container: &ContainerDetails) -> Vec<Row> {
-    let labels = &view.messages().containers;
-    let mut rows = vec![named_row("nesting", labels.nesting, render_flag(view, container.nesting))];
-    if let Some(uid) = container.root_uid {
-        rows.push(named_row("root-uid", labels.root_uid, html! { (uid) }));
     }
     rows
 }

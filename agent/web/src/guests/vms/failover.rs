@@ -5,7 +5,7 @@ use peerage_api::guests::vms::{VmChanges, VmDetails};
 
 use super::widgets::choices::Choices;
 use super::widgets::entries::Entries;
-use super::widgets::{Widgets, render_warning};
+use super::widgets::{Widgets, render_warnings};
 use crate::menu::Page;
 use crate::view::View;
 
@@ -67,7 +67,7 @@ pub(super) fn render_fields(widgets: &Widgets<'_>, vm: &VmDetails) -> Markup {
 pub(super) fn render_consequences(widgets: &Widgets<'_>, warnings: &[String]) -> Markup {
     let view = widgets.view;
     html! {
-        @for warning in warnings { (render_warning(&view.render_message(warning))) }
+        (render_warnings(view, warnings))
         (widgets.field(ACCEPT, view.messages().failover.accept).checkbox())
     }
 }

@@ -10,6 +10,7 @@ use axum::extract::Path;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
 use peerage_api::guests::migration::MigrationResult;
+use peerage_api::guests::vms::VmTask;
 use peerage_api::guests::{Engine, GetGuest};
 use peerage_api::monitor::jobs::FollowTask;
 use peerage_api::monitor::tasks::Task;
@@ -19,6 +20,7 @@ use peerage_monitor_proto::tasks::warnings_in;
 use serde::de::IgnoredAny;
 use tokio::time::{sleep, timeout};
 
+use super::widgets::entries::EntryError;
 use crate::menu::Page;
 use crate::state::guest_url;
 use crate::tasks::{action_label, render_status};
@@ -37,6 +39,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// job fails within that time, this returns its error instead, for the form to show.
 pub(crate) async fn follow_job(view: &View, id: &str) -> ApiResult<Response> {
     follow_job_on(view, id, &PATH.replace("{id}", &url_encoded(id, false))).await
+}
+
+/// Like [`follow_job`], for the reply to a form's request that was no dry run.
+pub(super) async fn follow_vm_task(view: &View, accepted: VmTask) -> Result<Response, EntryError> {
+    // Only a dry run has no task ID, so the empty default is never used.
+    Ok(follow_job(view, &accepted.task.unwrap_or_default()).await?)
 }
 
 /// Like [`follow_job`], but redirects to `url`.

@@ -37,17 +37,12 @@ pub(super) use self::edit::hardware::render_vm_menu;
 pub(super) use self::job::follow_job;
 pub(super) use self::recover::render_recover_button;
 pub(super) use self::summary::VmSummary;
+use crate::widgets::guest_kind::{NEW_CONTAINER_PATH, NEW_VM_PATH};
 
 pub(super) fn routes() -> Router<Agent> {
     Router::new()
-        .route(
-            crate::widgets::guest_kind::NEW_VM_PATH,
-            get(create::show_form).post(create::review_or_create),
-        )
-        .route(
-            crate::widgets::guest_kind::NEW_CONTAINER_PATH,
-            get(create::show_form).post(create::review_or_create),
-        )
+        .route(NEW_VM_PATH, get(create::show_form).post(create::review_or_create))
+        .route(NEW_CONTAINER_PATH, get(create::show_form).post(create::review_or_create))
         .route(
             create::import::PATH,
             get(create::import::show_form).post(create::import::review_or_import),

@@ -41,10 +41,7 @@ pub(super) async fn preselect_node(view: &View, kind: Kind) -> Option<&NodeOutli
         let has_images = with_images.contains(&node.name);
         (!host.storages.is_empty(), !host.networks.is_empty(), has_images, host.free_memory)
     });
-    match best {
-        Some((node, _)) => Some(node),
-        None => fallback,
-    }
+    best.map(|(node, _)| node).or(fallback)
 }
 
 /// Returns the IDs of the nodes that have the engine for a guest, and are not in maintenance.

@@ -151,10 +151,7 @@ pub(super) async fn nodes_with_images(view: &View, nodes: &[&str], kind: Kind) -
             places.push((storage.id.as_str(), active));
         }
     }
-    let mut requests = Vec::new();
-    for (storage, nodes) in &places {
-        requests.push(list_images(view, nodes[0], storage));
-    }
+    let requests = places.iter().map(|(storage, nodes)| list_images(view, nodes[0], storage));
     let listings = join_all(requests).await;
 
     let mut found = BTreeSet::new();

@@ -32,7 +32,7 @@ pub(super) fn render_new_device_fields(
     offers: &[NamedDevice],
 ) -> Markup {
     let labels = &page.view.messages().passthrough;
-    let mut choices = Choices::from_names(&[]);
+    let mut choices = Choices::default();
     for NamedDevice { name, kind, description, in_use, .. } in offers {
         let state = if *in_use { format!(" ({})", labels.in_use) } else { String::new() };
         let label = format!("{name}: {} {description}{state}", kind.label());

@@ -15,13 +15,13 @@ use peerage_api::text::url_encoded;
 use peerage_inventory::Engine;
 use peerage_server::api::NodeOutline;
 
-use super::job::follow_job;
+use super::job::follow_vm_task;
 use super::widgets::choices::Choices;
 use super::widgets::entries::{Entries, EntryError};
-use super::widgets::{Widgets, render_warning};
+use super::widgets::{Widgets, render_warning, render_warnings};
+use crate::guests::render_action_table;
 use crate::page::with_error_status;
 use crate::view::View;
-use crate::widgets::table::Column;
 
 pub(super) const PATH: &str = "/guests/recover";
 
@@ -48,8 +48,8 @@ fn is_down(view: &View, id: &str) -> bool {
 /// Returns the online nodes on which the user may recover VMs.
 fn targets(view: &View) -> impl Iterator<Item = &NodeOutline> {
     view.permitted_nodes().iter().filter(|node| {
-        let denial = view.denial_reason(Privilege::GuestRecover.on(Resource::Node(&node.id)));
-        node.state == MemberState::Alive && denial.is_none()
+        node.state == MemberState::Alive
+            && view.is_allowed(Privilege::GuestRecover.on(Resource::Node(&node.id)))
     })
 }
 
@@ -94,8 +94,7 @@ async fn submit(view: &View, entries: &Entries) -> Result<Response, EntryError> 
         },
         dry_run: false,
     };
-    let task = view.call(request).await?.task;
-    Ok(follow_job(view, &task.unwrap_or_default()).await?)
+    follow_vm_task(view, view.call(request).await?).await
 }
 
 async fn render_page(view: &View, entries: &Entries, error: Option<&EntryError>) -> Response {
@@ -103,7 +102,7 @@ async fn render_page(view: &View, entries: &Entries, error: Option<&EntryError>)
     let list = view.call(ListRecoverableVms { node: entries.raw("node").to_owned() }).await;
     let panels = Widgets::render_form(view, entries, error, |widgets| {
         html! {
-            (render_target_choice(widgets, entries))
+            (render_target_choice(widgets))
             @match &list {
                 Ok(list) => (render_vms(widgets, list, entries.raw("vm"))),
                 Err(list_error) => (view.render_error(list_error)),
@@ -118,13 +117,13 @@ async fn render_page(view: &View, entries: &Entries, error: Option<&EntryError>)
     with_error_status(failure, view.page_with_sidebar(labels.title, "recovery", None, &content))
 }
 
-fn render_target_choice(widgets: &Widgets<'_>, entries: &Entries) -> Markup {
+fn render_target_choice(widgets: &Widgets<'_>) -> Markup {
     let labels = &widgets.view.messages().vm_recovery;
     let names: Vec<String> = targets(widgets.view).map(|node| node.name.clone()).collect();
     let field = widgets.field("node", labels.target).help(labels.intro);
     html! {
         form.panel.form #target method="get" action=(PATH) {
-            input type="hidden" name="vm" value=(entries.raw("vm"));
+            input type="hidden" name="vm" value=(widgets.entries.raw("vm"));
             div.body.fields { (field.select(&Choices::from_names(&names))) }
             div.foot { button.btn { (labels.show) } }
         }
@@ -135,9 +134,9 @@ fn render_target_choice(widgets: &Widgets<'_>, entries: &Entries) -> Markup {
 fn render_vms(widgets: &Widgets<'_>, list: &RecoverableVms, selected: &str) -> Markup {
     let view = widgets.view;
     html! {
-        @for why in &list.problems { (render_warning(&view.render_message(why))) }
+        (render_warnings(view, &list.problems))
         @if let Some(vm) = list.vms.iter().find(|vm| vm.uuid.as_str() == selected) {
-            @for why in &vm.warnings { (render_warning(&view.render_message(why))) }
+            (render_warnings(view, &vm.warnings))
             (render_form(widgets, &list.node, vm))
         } @else {
             @if !selected.is_empty() {
@@ -150,23 +149,12 @@ fn render_vms(widgets: &Widgets<'_>, list: &RecoverableVms, selected: &str) -> M
 
 fn render_list(view: &View, list: &RecoverableVms) -> Markup {
     let labels = &view.messages().vm_recovery;
-    let shared = &view.messages().vm_backups;
-    let columns = [shared.vm, labels.owner, shared.storage].map(|label| Column::new("", label));
+    let backups = &view.messages().vm_backups;
+    let headings = [backups.vm, labels.owner, backups.storage];
+    let rows = html! { @for vm in &list.vms { (render_row(view, &list.node, vm)) } };
     html! {
         section.panel #recoverable aria-label=(labels.title) {
-            @if list.vms.is_empty() {
-                div.body { p.soft { (labels.none) } }
-            } @else {
-                table.list.cards {
-                    thead {
-                        tr {
-                            (view.render_headings(&columns))
-                            (view.render_headings(&[Column::actions(view)]))
-                        }
-                    }
-                    tbody { @for vm in &list.vms { (render_row(view, &list.node, vm)) } }
-                }
-            }
+            (render_action_table(view, &headings, &rows, labels.none))
         }
     }
 }

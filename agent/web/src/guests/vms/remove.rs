@@ -7,11 +7,10 @@ use peerage_access_proto::Privilege;
 use peerage_api::guests::vms::RemoveVm;
 
 use super::details::render_removed_disk;
-use super::job::follow_job;
+use super::job::follow_vm_task;
 use super::target::VmView;
-use super::widgets::entries::{Entries, EntryError};
+use super::widgets::entries::{Entries, EntryError, with_rejection_status};
 use super::widgets::{Widgets, render_warning};
-use crate::page::with_error_status;
 use crate::state::guest_url;
 
 pub(super) async fn show_form(page: VmView) -> Response {
@@ -38,9 +37,7 @@ async fn submit(page: &VmView, entries: &Entries) -> Result<Response, EntryError
         keep_disks: false,
         dry_run: false,
     };
-    let task = view.call(request).await?.task;
-    // Only a dry run has no task ID, so the empty default is never used.
-    Ok(follow_job(view, &task.unwrap_or_default()).await?)
+    follow_vm_task(view, view.call(request).await?).await
 }
 
 fn render_form(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> Response {
@@ -78,5 +75,5 @@ fn render_form(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> 
     let content =
         html! { div.stack.page-narrow { (page.if_permitted(Privilege::GuestModify, form)) } };
     let response = page.render_page(&format!("{remove} {}", vm.name), &content);
-    with_error_status(error.map(|rejection| &rejection.error), response)
+    with_rejection_status(error, response)
 }

@@ -6,11 +6,10 @@
 use maud::{Markup, html};
 use peerage_api::guests::vms::VmTask;
 
-use super::details::{
-    VmStage, cloud_init_rows, hardware_rows, option_rows, render_flag, render_warnings,
-};
+use super::details::{VmStage, cloud_init_rows, hardware_rows, option_rows, render_flag};
 use super::widgets::choices::NONE;
 use super::widgets::entries::Entries;
+use super::widgets::render_warnings;
 use crate::view::View;
 
 /// The name of the buttons that select a [`Step`].
@@ -66,12 +65,11 @@ pub(super) fn render_review(view: &View, entries: &Entries, dry_run: &VmTask) ->
     rows.extend(option_rows(view, plan));
     rows.extend(cloud_init_rows(view, plan));
 
-    // The rows do not show the image or these fields, so their values are taken from the form.
+    // The rows do not show the image or the MAC address, so their values are taken from the form.
     let image = entries.raw("image").trim();
     let has_image = !image.is_empty() && image != NONE;
-    let form_only_fields = [("mac", labels.mac)];
     html! {
-        (render_warnings(view, plan))
+        (render_warnings(view, &plan.warnings))
         form.panel #plan method="post" action=(view.current_path()) {
             header.ruled { h2 { (labels.plan) } }
             div.body {
@@ -80,9 +78,7 @@ pub(super) fn render_review(view: &View, entries: &Entries, dry_run: &VmTask) ->
                     dt { (view.messages().guests.node) } dd { (node) }
                     @if has_image { dt { (view.messages().guests.image) } dd { (image) } }
                     @for row in &rows { dt { (row.label) } dd { (row.value) } }
-                    @for (name, label) in form_only_fields {
-                        @if let Some(text) = entries.text(name) { dt { (label) } dd { (text) } }
-                    }
+                    @if let Some(mac) = entries.text("mac") { dt { (labels.mac) } dd { (mac) } }
                     dt { (labels.start) } dd { (render_flag(view, entries.is_on("start"))) }
                 }
                 @for note in notes { p.soft { (view.render_message(note)) } }

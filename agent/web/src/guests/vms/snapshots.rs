@@ -12,20 +12,16 @@ use peerage_api::guests::{Engine, GetGuest, Guest};
 
 use super::job::follow_job;
 use super::target::render_unavailable;
-use super::widgets::entries::{Entries, EntryError, error_to_show};
+use super::widgets::entries::{Entries, EntryError, error_to_show, with_rejection_status};
 use super::widgets::row_action::RowAction;
 use super::widgets::{Widgets, render_warning};
-use crate::page::with_error_status;
+use crate::guests::render_action_table;
 use crate::view::View;
-use crate::widgets::table::Column;
 
 /// Deeper snapshots are not indented further, so that the table keeps its width.
 const INDENT_MAX: usize = 8;
 
 const EM_SPACE: &str = "\u{2003}";
-
-/// The guest in the URL: its node, its engine (such as libvirt), and its key within that engine.
-type GuestPath = Path<(String, Engine, String)>;
 
 /// The buttons in a snapshot's row post their action in the field `do`. The form that takes a
 /// snapshot has no such field.
@@ -39,16 +35,15 @@ enum Action {
     Take,
 }
 
-pub(super) async fn show_snapshots(view: View, Path((node, engine, key)): GuestPath) -> Response {
-    load_page(&view, GetGuest { node, engine, key }, &Entries::default(), None).await
+pub(super) async fn show_snapshots(view: View, Path(lookup): Path<GetGuest>) -> Response {
+    load_page(&view, lookup, &Entries::default(), None).await
 }
 
 pub(super) async fn change_snapshots(
     view: View,
-    Path((node, engine, key)): GuestPath,
+    Path(lookup): Path<GetGuest>,
     Form(entries): Form<Entries>,
 ) -> Response {
-    let lookup = GetGuest { node, engine, key };
     match submit(&view, lookup.clone(), &entries).await {
         Ok(next) => next,
         Err(error) => load_page(&view, lookup, &entries, Some(&error)).await,
@@ -90,44 +85,27 @@ async fn load_page(
     let list = match view.call(request).await {
         Ok(list) => list,
         Err(load_error) => {
-            return render_unavailable(
-                view,
-                &guest,
-                error_to_show(error, &load_error),
-                load_error.cause,
-            );
+            let shown = error_to_show(error, &load_error);
+            return render_unavailable(view, &guest, shown, load_error.cause);
         }
     };
 
-    render_page(view, &guest, &list, entries, error)
-}
-
-fn render_page(
-    view: &View,
-    guest: &Guest,
-    list: &SnapshotList,
-    entries: &Entries,
-    error: Option<&EntryError>,
-) -> Response {
     let denied = view.render_denied_notice(Privilege::GuestSnapshot.on(guest.resource()));
     let may_change = denied.is_none();
     let panels = Widgets::render_form(view, entries, error, |widgets| {
         html! {
-            (render_tree(view, guest, list, may_change))
+            (render_tree(view, &guest, &list, may_change))
             @if let Some(why) = &denied {
                 (why)
             } @else if let Some(why) = &list.unavailable {
                 (render_warning(&view.render_message(why)))
             } @else {
-                (render_snapshot_form(widgets, guest, list))
+                (render_snapshot_form(widgets, &guest, &list))
             }
         }
     });
     let content = html! { div.stack { (panels) } };
-    with_error_status(
-        error.map(|rejection| &rejection.error),
-        view.render_guest_layout(guest, &content),
-    )
+    with_rejection_status(error, view.render_guest_layout(&guest, &content))
 }
 
 fn render_snapshot_form(widgets: &Widgets<'_>, guest: &Guest, list: &SnapshotList) -> Markup {
@@ -164,28 +142,28 @@ fn render_snapshot_form(widgets: &Widgets<'_>, guest: &Guest, list: &SnapshotLis
 fn render_tree(view: &View, guest: &Guest, list: &SnapshotList, may_change: bool) -> Markup {
     let labels = &view.messages().vm_backups;
     let may_roll_back = may_change && view.is_allowed(Privilege::GuestPower.on(guest.resource()));
-    let columns = [view.messages().vms.name, labels.time, labels.contents, labels.description]
-        .map(|label| Column::new("", label));
-    html! {
-        section.panel #snapshots aria-label=(labels.snapshots) {
-            @if list.snapshots.is_empty() {
-                div.body { p.soft { (labels.no_snapshots) } }
-            } @else {
-                table.list.cards {
-                    thead {
-                        tr {
-                            (view.render_headings(&columns))
-                            (view.render_headings(&[Column::actions(view)]))
-                        }
+    let headings = [view.messages().vms.name, labels.time, labels.contents, labels.description];
+    let rows = html! {
+        @for (depth, snapshot) in list.tree() {
+            @let name = &snapshot.name;
+            @let row = RowAction { view, url: view.current_path(), fields: &[("snapshot", name)] };
+            tr data-key=(name) {
+                (render_snapshot_cells(view, list, snapshot, depth))
+                td.do {
+                    @if may_roll_back && snapshot.problem.is_none() {
+                        (render_rollback(&row, guest, list, name))
                     }
-                    tbody { @for (depth, snapshot) in list.tree() {
-                        tr data-key=(snapshot.name) {
-                            (render_snapshot_cells(view, list, snapshot, depth))
-                            (render_actions_cell(view, guest, list, snapshot, may_change, may_roll_back))
-                        }
-                    } }
+                    @if may_change {
+                        @let consequence = (labels.remove_means)(name);
+                        (row.confirmed("remove", view.messages().lists.remove, &consequence))
+                    }
                 }
             }
+        }
+    };
+    html! {
+        section.panel #snapshots aria-label=(labels.snapshots) {
+            (render_action_table(view, &headings, &rows, labels.no_snapshots))
         }
     }
 }
@@ -212,29 +190,6 @@ fn render_snapshot_cells(
             (if snapshot.memory { labels.disks_and_memory } else { labels.disks })
         }
         td.break { (snapshot.description) }
-    }
-}
-
-fn render_actions_cell(
-    view: &View,
-    guest: &Guest,
-    list: &SnapshotList,
-    snapshot: &Snapshot,
-    may_change: bool,
-    may_roll_back: bool,
-) -> Markup {
-    let labels = &view.messages().vm_backups;
-    let row = RowAction { view, url: view.current_path(), fields: &[("snapshot", &snapshot.name)] };
-    html! {
-        td.do {
-            @if may_roll_back && snapshot.problem.is_none() {
-                (render_rollback(&row, guest, list, &snapshot.name))
-            }
-            @if may_change {
-                @let consequence = (labels.remove_means)(&snapshot.name);
-                (row.confirmed("remove", view.messages().lists.remove, &consequence))
-            }
-        }
     }
 }
 

@@ -1,17 +1,17 @@
 //! The extractor that loads the VM named in a page's URL, and the parts that such pages share.
 
-use axum::extract::{FromRequestParts, Path};
+use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_access_proto::Privilege;
+use peerage_api::guests::Guest;
 use peerage_api::guests::vms::{GetVm, GetVmHost, VmDetails, VmHost};
-use peerage_api::guests::{Engine, GetGuest, Guest};
 use peerage_api::{ApiError, ApiResult, ErrorCause, ErrorCode};
 use peerage_server::api::Agent;
-use serde::Deserialize;
 
 use super::widgets::render_warning;
+use crate::guests::guest_view::GuestView;
 use crate::page::with_error_status;
 use crate::state::guest_url;
 use crate::view::View;
@@ -27,21 +27,11 @@ pub(super) struct VmView {
     pub(super) vm: VmDetails,
 }
 
-#[derive(Deserialize)]
-struct GuestPath {
-    node: String,
-    engine: Engine,
-    key: String,
-}
-
 impl FromRequestParts<Agent> for VmView {
     type Rejection = Response;
 
     async fn from_request_parts(parts: &mut Parts, agent: &Agent) -> Result<Self, Response> {
-        let (view, Path(GuestPath { node, engine, key })) =
-            <(View, Path<GuestPath>)>::from_request_parts(parts, agent).await?;
-        let detail = view.load_guest(GetGuest { node, engine, key }).await;
-        let guest = detail.map_err(|error| view.render_error_page(&error))?.guest;
+        let GuestView { view, guest } = GuestView::from_request_parts(parts, agent).await?;
 
         // The key of a guest that has these pages is its UUID.
         let uuid = match guest.key.parse() {

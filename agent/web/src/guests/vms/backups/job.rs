@@ -165,9 +165,8 @@ async fn load_form(view: &View, entries: &Entries, error: Option<&EntryError>) -
             }
         }
     });
-    let denied_notice = view.render_denied_notice(Privilege::GuestBackup.on(Resource::Root));
     let title = format!("{} {job}", labels.job, job = job_id);
-    if let Some(denied) = denied_notice {
+    if let Some(denied) = view.render_denied_notice(Privilege::GuestBackup.on(Resource::Root)) {
         return render_page(view, title.trim_end(), &denied, error);
     }
     let notice = match view.call(GetBackupCoverage {}).await {
@@ -198,10 +197,8 @@ fn render_verification(widgets: &Widgets<'_>) -> Markup {
     for days in intervals {
         choices = choices.option(&days.to_string(), &(labels.verify_every)(days));
     }
-    widgets
-        .field("verify_days", labels.verification)
-        .help(labels.verification_help)
-        .select(&choices)
+    let field = widgets.field("verify_days", labels.verification);
+    field.help(labels.verification_help).select(&choices)
 }
 
 fn render_fields(

@@ -54,7 +54,7 @@ pub(super) fn fill(entries: &mut Entries, schedule: &str, retention: &str) {
     entries.set("schedule", schedule);
 
     let Retention(counts) = retention.parse().unwrap_or_default();
-    for (rule, count) in Retention::RULES.into_iter().zip(counts).filter(|rule| rule.1 > 0) {
+    for (rule, count) in Retention::RULES.into_iter().zip(counts).filter(|(_, count)| *count > 0) {
         entries.set(rule, count);
     }
 }
@@ -75,10 +75,10 @@ pub(super) fn parse_schedule(view: &View, entries: &Entries) -> Result<String, E
 pub(super) fn parse_retention(view: &View, entries: &Entries) -> Result<Retention, EntryError> {
     let mut retention = Retention::default();
     for (rule, count) in Retention::RULES.into_iter().zip(&mut retention.0) {
-        let entered = entries.parse(rule);
-        *count = entered
-            .map_err(|_| EntryError::at(rule, view.messages().vms.enter_number))?
-            .unwrap_or(0);
+        let Ok(entered) = entries.parse(rule) else {
+            return Err(EntryError::at(rule, view.messages().vms.enter_number));
+        };
+        *count = entered.unwrap_or(0);
     }
     Ok(retention)
 }
@@ -145,7 +145,7 @@ pub(super) fn render_retention(widgets: &Widgets<'_>) -> Markup {
 /// Describes a job's retention with the labels of the form.
 pub(super) fn describe_retention(view: &View, retention: &str) -> String {
     let Ok(Retention(counts)) = retention.parse() else { return retention.to_owned() };
-    let rules = rule_labels(view).into_iter().zip(counts).filter(|rule| rule.1 > 0);
+    let rules = rule_labels(view).into_iter().zip(counts).filter(|(_, count)| *count > 0);
     let rules = Vec::from_iter(rules.map(|(label, count)| format!("{label}\u{a0}{count}")));
     if rules.is_empty() {
         return view.messages().guest_pages.keeps_all.to_owned();

@@ -42,6 +42,19 @@ fn values_of<'f>(filter: &'f str, key: &str) -> Option<Vec<&'f str>> {
     (!values.contains(char::is_whitespace)).then(|| values.split(',').collect())
 }
 
+fn only_value_of<'f>(filter: &'f str, key: &str) -> Option<&'f str> {
+    let [value] = values_of(filter, key)?[..] else { return None };
+    Some(value)
+}
+
+/// Returns the `selection` for a filter that selects all VMs, one tag or one pool.
+fn group_of(filter: &str) -> Option<&'static str> {
+    if filter == ALL {
+        return Some(ALL);
+    }
+    [TAG, POOL].into_iter().find(|key| only_value_of(filter, key).is_some())
+}
+
 /// Returns whether a value of an `id` term, as this form writes it, stands for a UUID.
 fn names_vm(value: &str, uuid: &str) -> bool {
     match value.strip_suffix('*') {
@@ -54,20 +67,14 @@ fn names_vm(value: &str, uuid: &str) -> bool {
 pub(super) fn fill(entries: &mut Entries, target: &str, exclude: &str, vms: &[Guest]) {
     let included = values_of(target, "id").filter(|_| exclude.is_empty());
     let excluded = if exclude.is_empty() { Some(Vec::new()) } else { values_of(exclude, "id") };
-    let tags = values_of(target, "tag").filter(|tags| tags.len() == 1);
-    let pools = values_of(target, "pool").filter(|pools| pools.len() == 1);
     let selection = match (included, excluded) {
         (Some(included), _) => {
             tick(entries, INCLUDED, included, vms);
             VMS
         }
-        (None, Some(excluded)) if target == ALL || tags.is_some() => {
+        (None, Some(excluded)) if let Some(group) = group_of(target) => {
             tick(entries, EXCLUDED, excluded, vms);
-            if target == ALL { ALL } else { TAG }
-        }
-        (None, Some(excluded)) if pools.is_some() => {
-            tick(entries, EXCLUDED, excluded, vms);
-            POOL
+            group
         }
         _ => {
             entries.set("target", target);
@@ -76,8 +83,8 @@ pub(super) fn fill(entries: &mut Entries, target: &str, exclude: &str, vms: &[Gu
         }
     };
     entries.set("selection", selection);
-    entries.set("tag", tags.map_or("", |tags| tags[0]));
-    entries.set("pool", pools.map_or("", |pools| pools[0]));
+    entries.set("tag", only_value_of(target, "tag").unwrap_or_default());
+    entries.set("pool", only_value_of(target, "pool").unwrap_or_default());
 }
 
 /// Ticks the checkbox of each VM that `values` names.

@@ -7,9 +7,8 @@ use peerage_api::guests::vms::VmId;
 use peerage_api::guests::{GetGuest, Guest, ListGuests};
 
 use super::list_url;
-use crate::guests::vms::widgets::entries::EntryError;
+use crate::guests::vms::widgets::entries::{EntryError, with_rejection_status};
 use crate::menu::Page;
-use crate::page::with_error_status;
 use crate::state::guest_url;
 use crate::view::View;
 
@@ -49,7 +48,7 @@ impl RestorePage {
         let Some(vm) = &self.vm else { return render_page(view, title, form, error) };
         let content = html! { header.head { div { h2 { (title) } } } div.stack { (form) } };
         let page = view.render_guest_layout(vm, &content);
-        with_error_status(error.map(|rejection| &rejection.error), page)
+        with_rejection_status(error, page)
     }
 }
 
@@ -71,8 +70,5 @@ pub(super) fn render_page(
         }
         div.stack { (panels) }
     };
-    with_error_status(
-        error.map(|rejection| &rejection.error),
-        view.page_with_sidebar(title, "vm-backups", None, &content),
-    )
+    with_rejection_status(error, view.page_with_sidebar(title, "vm-backups", None, &content))
 }

@@ -59,13 +59,10 @@ async fn submit_row_action(view: &View, entries: &Entries) -> Result<Response, E
 /// Returns the VMs of the listed backups, and the one that is chosen.
 fn vm_choices(view: &View, backups: &[VmBackup], chosen: &str) -> Choices {
     let mut choices = Choices::blank(view.messages().guest_pages.all_vms);
-    let listed = backups.iter().map(|backup| (backup.id.uuid.as_str(), backup.name.as_str()));
-    for (value, label) in listed.chain([(chosen, chosen)]) {
-        if choices.options.iter().all(|choice| choice.value != value) {
-            choices = choices.option(value, label);
-        }
+    for backup in backups {
+        choices = choices.option_if_missing(backup.id.uuid.as_str(), &backup.name);
     }
-    choices
+    choices.option_if_missing(chosen, chosen)
 }
 
 /// Fetches and renders the backups of all nodes, for a restore on the chosen node. If the user has

@@ -25,8 +25,7 @@ use super::job::follow_job;
 use super::target::VmView;
 use super::widgets::Widgets;
 use super::widgets::choices::Choices;
-use super::widgets::entries::{Entries, EntryError};
-use crate::page::with_error_status;
+use super::widgets::entries::{Entries, EntryError, with_rejection_status};
 use crate::widgets::setup::{Need, notice_for_node};
 
 pub(super) async fn show_vm_backups(page: VmView) -> Response {
@@ -92,10 +91,7 @@ async fn load_page(page: &VmView, entries: &Entries, error: Option<&EntryError>)
         }
     });
     let content = html! { div.stack { (page.if_permitted(Privilege::GuestBackup, panels)) } };
-    with_error_status(
-        error.map(|rejection| &rejection.error),
-        view.render_guest_layout(guest, &content),
-    )
+    with_rejection_status(error, view.render_guest_layout(guest, &content))
 }
 
 fn render_backup_form(widgets: &Widgets<'_>, list: &VmBackupList) -> Markup {

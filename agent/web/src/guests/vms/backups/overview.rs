@@ -13,6 +13,7 @@ use peerage_api::{ApiError, ErrorCode};
 use super::job_schedule::describe_retention;
 use super::job_selection::describe;
 use super::{job, list_url, readiness};
+use crate::guests::render_action_table;
 use crate::guests::vms::widgets::render_warning;
 use crate::guests::vms::widgets::row_action::RowAction;
 use crate::state::render_node_link;
@@ -48,29 +49,15 @@ fn render_unless_forbidden(view: &View, error: &ApiError) -> Markup {
 fn render_jobs(view: &View, jobs: &[BackupJobDetails], coverage: &BackupCoverage) -> Markup {
     let labels = &view.messages().vm_backups;
     let may_write = view.is_allowed(Privilege::GuestBackup.on(Resource::Root));
-    let columns = [labels.job, labels.schedule, labels.target, labels.storage, labels.retention]
-        .map(|label| Column::new("", label));
+    let headings = [labels.job, labels.schedule, labels.target, labels.storage, labels.retention];
+    let rows = html! { @for job in jobs { (render_job(view, job, coverage, may_write)) } };
     html! {
         section.panel #backup-jobs {
             header {
                 h2 { (labels.jobs) }
                 @if may_write { a.btn.primary #add-job href=(job::PATH) { (labels.add_job) } }
             }
-            @if jobs.is_empty() {
-                div.body { p.soft { (labels.no_jobs) } }
-            } @else {
-                table.list.cards {
-                    thead {
-                        tr {
-                            (view.render_headings(&columns))
-                            (view.render_headings(&[Column::actions(view)]))
-                        }
-                    }
-                    tbody { @for job in jobs {
-                        (render_job(view, job, coverage, may_write))
-                    } }
-                }
-            }
+            (render_action_table(view, &headings, &rows, labels.no_jobs))
         }
     }
 }

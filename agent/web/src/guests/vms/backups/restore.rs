@@ -13,7 +13,7 @@ use peerage_api::guests::vms::{GetVmHost, VmHost};
 
 use super::layout::{RestorePage, find_vm};
 use super::list_url;
-use crate::guests::vms::job::follow_job;
+use crate::guests::vms::job::follow_vm_task;
 use crate::guests::vms::node_choice::eligible_nodes;
 use crate::guests::vms::widgets::Widgets;
 use crate::guests::vms::widgets::choices::Choices;
@@ -42,7 +42,7 @@ async fn submit(
     mut request: RestoreVm,
     entries: &Entries,
 ) -> Result<Response, EntryError> {
-    request.options = parse_options(view, entries)?;
+    request.options = parse_options(entries)?;
     request.pool = entries.text("pool").filter(|_| !request.options.in_place);
     if request.options.in_place {
         if let Some(vm) = find_vm(view, &request.uuid).await? {
@@ -57,9 +57,7 @@ async fn submit(
         check_typed_name(view, &request, entries).await?;
     }
 
-    let task = view.call(request).await?.task;
-    // Only a dry run has no task ID, so the empty default is never used.
-    Ok(follow_job(view, &task.unwrap_or_default()).await?)
+    follow_vm_task(view, view.call(request).await?).await
 }
 
 /// Returns the name of the restoring node, and the backup, preferably an intact copy on that node.
@@ -78,14 +76,9 @@ pub(crate) async fn find_backup(
     Ok((list.node, copies.min_by_key(|copy| copy.problem.is_some())))
 }
 
-fn parse_options(view: &View, entries: &Entries) -> Result<RestoreOptions, EntryError> {
+fn parse_options(entries: &Entries) -> Result<RestoreOptions, EntryError> {
     let in_place = entries.is_on("in_place");
-    let labels = &view.messages().vms;
-    let name = if in_place || entries.text("name").is_none() {
-        None
-    } else {
-        Some(entries.require("name", labels.enter_value)?)
-    };
+    let name = if in_place { None } else { entries.parse("name")? };
     Ok(RestoreOptions {
         in_place,
         name,
@@ -105,10 +98,8 @@ async fn check_typed_name(
 ) -> Result<(), EntryError> {
     let preview = view.call(RestoreVm { dry_run: true, ..request.clone() }).await?;
     if preview.plan.name.trim() != entries.raw("name").trim() {
-        return Err(EntryError::at(
-            "name",
-            (view.messages().vm_changes.type_name)(&preview.plan.name),
-        ));
+        let message = (view.messages().vm_changes.type_name)(&preview.plan.name);
+        return Err(EntryError::at("name", message));
     }
     Ok(())
 }
@@ -153,9 +144,7 @@ async fn load_form(
                             (view.messages().vm_changes.restore_disk)
                         }
                     }
-                    a.btn href=(page.cancel_url) {
-                        (view.messages().shell.cancel)
-                    }
+                    a.btn href=(page.cancel_url) { (view.messages().shell.cancel) }
                 }
             }
         }

@@ -10,7 +10,7 @@ use peerage_api::guests::{Guest, ListGuests};
 
 use super::layout::RestorePage;
 use super::restore::find_backup;
-use crate::guests::vms::job::follow_job;
+use crate::guests::vms::job::follow_vm_task;
 use crate::guests::vms::widgets::choices::Choices;
 use crate::guests::vms::widgets::entries::{Entries, EntryError, error_to_show};
 use crate::guests::vms::widgets::{Widgets, render_warning};
@@ -59,9 +59,7 @@ async fn submit(
         disk: Some(disk),
         ..RestoreOptions::default()
     };
-    let task = view.call(request).await?.task;
-    // Only a dry run has no task ID, so the empty default is never used.
-    Ok(follow_job(view, &task.unwrap_or_default()).await?)
+    follow_vm_task(view, view.call(request).await?).await
 }
 
 /// Returns the VMs to which the user may add a disk.
@@ -131,9 +129,7 @@ async fn load_form(
                 }
                 div.foot {
                     button.btn.primary { (messages.vm_backups.restore) }
-                    a.btn href=(page.cancel_url) {
-                        (messages.shell.cancel)
-                    }
+                    a.btn href=(page.cancel_url) { (messages.shell.cancel) }
                 }
             }
         }

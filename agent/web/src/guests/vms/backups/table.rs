@@ -8,10 +8,10 @@ use peerage_api::text::url_encoded;
 use peerage_types::time::is_in_future;
 
 use super::list_url::{PATH, restore_url};
-use crate::guests::vms::widgets::render_warning;
+use crate::guests::render_action_table;
+use crate::guests::vms::widgets::render_warnings;
 use crate::guests::vms::widgets::row_action::RowAction;
 use crate::view::View;
-use crate::widgets::table::Column;
 
 pub(crate) fn render_list(view: &View, list: &ApiResult<VmBackupList>) -> Markup {
     render_panel(view, list, &Markup::default())
@@ -28,28 +28,14 @@ fn render_panel(view: &View, list: &ApiResult<VmBackupList>, header: &Markup) ->
         Ok(list) => list,
         Err(error) => return view.render_error(error),
     };
-    let columns = [labels.vm, labels.time, labels.kind, labels.size, labels.state]
-        .map(|label| Column::new("", label));
+    let headings = [labels.vm, labels.time, labels.kind, labels.size, labels.state];
+    let rows = html! { @for backup in &list.backups { (render_row(view, &list.node, backup)) } };
+    let if_empty = if list.problems.is_empty() { labels.no_backups } else { labels.none_listed };
     html! {
-        @for why in &list.problems { (render_warning(&view.render_message(why))) }
+        (render_warnings(view, &list.problems))
         section.panel #backups aria-label=(labels.backups) {
             (header)
-            @if list.backups.is_empty() {
-                @let text = if list.problems.is_empty() { labels.no_backups } else { labels.none_listed };
-                div.body { p.soft { (text) } }
-            } @else {
-                table.list.cards {
-                    thead {
-                        tr {
-                            (view.render_headings(&columns))
-                            (view.render_headings(&[Column::actions(view)]))
-                        }
-                    }
-                    tbody {
-                        @for backup in &list.backups { (render_row(view, &list.node, backup)) }
-                    }
-                }
-            }
+            (render_action_table(view, &headings, &rows, if_empty))
         }
     }
 }

@@ -17,9 +17,10 @@ use crate::guests::vms::node_choice::eligible_nodes;
 use crate::guests::vms::review::{Step, render_edit_step, render_review};
 use crate::guests::vms::target::VmView;
 use crate::guests::vms::widgets::choices::Choices;
-use crate::guests::vms::widgets::entries::{Entries, EntryError, error_to_show};
+use crate::guests::vms::widgets::entries::{
+    Entries, EntryError, error_to_show, with_rejection_status,
+};
 use crate::guests::vms::widgets::{Group, Widgets};
-use crate::page::with_error_status;
 use crate::state::guest_url;
 use crate::widgets::form::render_stages;
 
@@ -92,7 +93,7 @@ async fn load_form(page: &VmView, entries: &Entries, error: Option<&EntryError>)
         }
     });
     let response = render_page(page, Step::Edit, &page.if_permitted(Privilege::GuestClone, form));
-    with_error_status(error.map(|rejection| &rejection.error), response)
+    with_rejection_status(error, response)
 }
 
 fn render_fields(widgets: &Widgets<'_>, page: &VmView, host: &VmHost) -> Markup {
@@ -102,8 +103,8 @@ fn render_fields(widgets: &Widgets<'_>, page: &VmView, host: &VmHost) -> Markup 
         nodes = nodes.option(&node.id, &node.name);
     }
 
-    let labels = &widgets.view.messages().vms;
-    let forms = &widgets.view.messages().forms;
+    let labels = &view.messages().vms;
+    let forms = &view.messages().forms;
     let default = widgets.default_label(labels.linked_if_possible);
     let modes = Choices::blank(&default)
         .option("true", labels.linked_clone)

@@ -54,7 +54,9 @@ pub(super) async fn add_further_errors(
             Some(field) if first.about(field).is_none() => faulty.clone_from(field),
             _ => return,
         }
-        first.others = std::mem::take(&mut first.others).into_iter().chain([next]).collect();
+        let mut others = std::mem::take(&mut first.others).into_vec();
+        others.push(next);
+        first.others = others.into();
     }
 }
 

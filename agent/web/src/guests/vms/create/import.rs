@@ -15,11 +15,11 @@ use super::import_review::render_review;
 use crate::guests::vms::job::follow_job;
 use crate::guests::vms::review::Step;
 use crate::guests::vms::widgets::choices::Choices;
-use crate::guests::vms::widgets::entries::{Entries, EntryError};
+use crate::guests::vms::widgets::entries::{Entries, EntryError, with_rejection_status};
 use crate::guests::vms::widgets::{Widgets, render_warning};
 use crate::images::archives::{GUIDE_TOPIC, IMPORT_PATH, archives_url};
 use crate::images::render_node_tabs;
-use crate::page::{render_field, with_error_status};
+use crate::page::render_field;
 use crate::view::View;
 
 pub(crate) const PATH: &str = "/storage/{storage}/archives/{name}/import";
@@ -32,9 +32,11 @@ pub(crate) fn render_import_button(view: &View) -> Markup {
     }
 }
 
+/// A request for the form.
 struct ImportPage {
     view: View,
     archive: InspectArchive,
+    /// The node that reads the archive and gets the VM.
     node: String,
 }
 
@@ -89,10 +91,6 @@ fn tag_field(card: &str) -> String {
     format!("{card}-tag")
 }
 
-fn error_at(field: &str, message: impl std::fmt::Display) -> EntryError {
-    EntryError { field: Some(field.to_owned()), ..EntryError::at("", message) }
-}
-
 impl ImportPage {
     fn new(view: View, archive: InspectArchive) -> Self {
         let node = view.query_value("node").unwrap_or_else(|| view.agent.id());
@@ -111,6 +109,7 @@ impl ImportPage {
         Ok((source, self.view.call(request).await?))
     }
 
+    /// Returns the chosen VM of an OVA that has several, or else the first.
     fn member<'a>(&'a self, vm: &'a SourceVm) -> Option<&'a String> {
         self.archive.member.as_ref().or(vm.members.first())
     }
@@ -146,17 +145,17 @@ impl ImportPage {
         };
         for card in vm.nets.iter().map(|nic| &nic.name).filter(|card| !options.drop.contains(card))
         {
-            let to = entries.text(card).ok_or_else(|| error_at(card, messages.vm_import.choose))?;
+            let to = entries.require(card, messages.vm_import.choose)?;
             let field = tag_field(card);
-            let tag = entries.text(&field).as_deref().unwrap_or("0").parse();
-            let tag = tag.map_err(|_| error_at(&field, messages.vm_import.vlan_help))?;
-            options.nets.push(NetworkMapping { from: Some(card.clone()), to, tag: Some(tag) });
+            let Ok(tag) = entries.parse(&field) else {
+                return Err(EntryError::at(&field, messages.vm_import.vlan_help));
+            };
+            let tag = tag.or(Some(0));
+            options.nets.push(NetworkMapping { from: Some(card.clone()), to, tag });
         }
         for key in vm.devices.keys() {
-            if let Some(name) = entries.text(key) {
-                options
-                    .devices
-                    .insert(key.clone(), name.parse().map_err(|why| error_at(key, why))?);
+            if let Some(name) = entries.parse(key)? {
+                options.devices.insert(key.clone(), name);
             }
         }
         Ok(options)
@@ -171,32 +170,32 @@ impl ImportPage {
     ) -> Response {
         let view = &self.view;
         let messages = view.messages();
-        let own_url = format!("{}?node={}", view.current_path(), url_encoded(&self.node, false));
+        let form_url = format!("{}?node={}", view.current_path(), url_encoded(&self.node, false));
         let cancel_url = archives_url(self.archive.storage.as_str());
         let form = Widgets::render_form(view, entries, error, |widgets| {
             html! {
-                    @if !vm.members.is_empty() {
-                        nav.tabs #members aria-label=(messages.vm_import.members) {
-                            @for member in &vm.members {
-                                a href={ (own_url) "&member=" (url_encoded(member, false)) }
-                                    aria-current=[(self.member(vm) == Some(member)).then_some("page")]
-                                { (member) }
-                            }
+                @if !vm.members.is_empty() {
+                    nav.tabs #members aria-label=(messages.vm_import.members) {
+                        @for member in &vm.members {
+                            a href={ (form_url) "&member=" (url_encoded(member, false)) }
+                                aria-current=[(self.member(vm) == Some(member)).then_some("page")]
+                            { (member) }
                         }
                     }
-                    @for (key, why) in &vm.obstacles {
-                        @if !entries.items("drop").any(|dropped| dropped == key) {
-                            (render_warning(&html! { b { (key) } br; (view.render_message(why)) }))
-                        }
+                }
+                @for (key, why) in &vm.obstacles {
+                    @if !entries.items("drop").any(|dropped| dropped == key) {
+                        (render_warning(&html! { b { (key) } br; (view.render_message(why)) }))
                     }
-                    form.panel.form #import method="post" action=(view.current_url) {
-                        (render_fields(widgets, vm, host))
-                        div.foot {
-                            button.btn.primary { (messages.settings.preview) }
-                            a.btn href=(cancel_url) { (messages.shell.cancel) }
-                            span.why { (messages.vms.reviewed_first) }
-                        }
+                }
+                form.panel.form #import method="post" action=(view.current_url) {
+                    (render_fields(widgets, vm, host))
+                    div.foot {
+                        button.btn.primary { (messages.settings.preview) }
+                        a.btn href=(cancel_url) { (messages.shell.cancel) }
+                        span.why { (messages.vms.reviewed_first) }
                     }
+                }
             }
         });
         self.render_page(&form, error).await
@@ -244,10 +243,7 @@ impl ImportPage {
             }
             div.stack.page-form { (body) }
         };
-        with_error_status(
-            error.map(|error| &error.error),
-            view.page_with_sidebar(title, GUIDE_TOPIC, None, &content),
-        )
+        with_rejection_status(error, view.page_with_sidebar(title, GUIDE_TOPIC, None, &content))
     }
 }
 

@@ -5,9 +5,10 @@ use peerage_api::guests::archives::SourceVm;
 use peerage_api::guests::import::Difference;
 use peerage_api::guests::vms::VmTask;
 
-use crate::guests::vms::details::{VmStage, hardware_rows, option_rows, render_warnings};
+use crate::guests::vms::details::{VmStage, hardware_rows, option_rows};
 use crate::guests::vms::review::STEP;
 use crate::guests::vms::widgets::entries::Entries;
+use crate::guests::vms::widgets::render_warnings;
 use crate::view::View;
 
 pub(super) fn render_review(
@@ -26,7 +27,7 @@ pub(super) fn render_review(
     let mut kept_macs: Vec<&str> = plan.nets.iter().map(|nic| nic.mac.as_str()).collect();
     kept_macs.retain(|mac| source.nets.iter().any(|nic| nic.mac.as_deref() == Some(mac)));
     html! {
-        (render_warnings(view, plan))
+        (render_warnings(view, &plan.warnings))
         section.panel #plan {
             header.ruled { h2 { (messages.vms.plan) } }
             div.body {

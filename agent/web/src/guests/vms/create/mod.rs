@@ -27,11 +27,10 @@ use super::offers::{ImageOffers, warning_if_no_network, warning_if_no_storage};
 use super::passthrough::parse_device_group;
 use super::review::{STEP, Step, render_edit_step, render_review};
 use super::widgets::choices::NONE;
-use super::widgets::entries::{Entries, EntryError};
+use super::widgets::entries::{Entries, EntryError, with_rejection_status};
 use super::widgets::{Widgets, render_advice, render_warning};
 use crate::icons::Icon;
 use crate::menu::Page;
-use crate::page::with_error_status;
 use crate::view::View;
 use crate::widgets::form::render_stages;
 use crate::widgets::guest_kind::{NEW_CONTAINER_PATH, NEW_VM_PATH};
@@ -91,19 +90,19 @@ pub(super) async fn review_or_create(view: View, Form(mut entries): Form<Entries
         return load_form(&view, &entries, key_check.err().as_ref()).await;
     }
 
-    let mut complete = match entries.with_password(&view) {
-        Ok(complete) => complete,
+    let mut to_submit = match entries.with_password(&view) {
+        Ok(to_submit) => to_submit,
         Err(error) => return load_form(&view, &entries, Some(&error)).await,
     };
-    complete.append_units();
-    let outcome = match key_check.and_then(|()| parse_request(&view, &complete)) {
+    to_submit.append_units();
+    let outcome = match key_check.and_then(|()| parse_request(&view, &to_submit)) {
         Ok(request) => submit(&view, &entries, request).await,
         Err(error) => Err(error),
     };
     match outcome {
         Ok(next) => next,
         Err(mut error) => {
-            add_further_errors(&view, complete, parse_request, &mut error).await;
+            add_further_errors(&view, to_submit, parse_request, &mut error).await;
             load_form(&view, &entries, Some(&error)).await
         }
     }
@@ -187,7 +186,7 @@ fn parse_media(view: &View, entries: &Entries) -> Result<Media, EntryError> {
 async fn load_form(view: &View, entries: &Entries, error: Option<&EntryError>) -> Response {
     let panels = load_panels(view, entries, error).await;
     let page = render_page(view, Step::Edit, &panels);
-    with_error_status(error.map(|rejection| &rejection.error), page)
+    with_rejection_status(error, page)
 }
 
 /// Renders the form for the chosen or preselected node, or the reason why there is no form.
@@ -204,6 +203,7 @@ async fn load_panels(view: &View, entries: &Entries, error: Option<&EntryError>)
         return render_warning(&html! { (view.messages().vms.no_node) });
     };
 
+    // Ask the node what it offers. If it fails, the user can only choose another node.
     let (host, images, survey) = tokio::join!(
         view.call(GetVmHost::new(node.id.clone(), kind)),
         ImageOffers::load(view, &node.name, kind),
@@ -230,6 +230,8 @@ async fn load_panels(view: &View, entries: &Entries, error: Option<&EntryError>)
     if entries.raw("image").is_empty() && error.is_none() {
         entries.set("image", images.default_image().unwrap_or_default());
     }
+
+    // A node without a working network gets advice on one bridge. The form lists the others.
     let setup = survey.ready.first().map(|(_, setup)| setup);
     let advised_bridge =
         setup.filter(|setup| !has_working_network(setup)).and_then(best_bridge_to_allow);
@@ -283,9 +285,7 @@ fn render_full_form(widgets: &Widgets<'_>, offer: &NodeOffer<'_>) -> Markup {
             (images.no_images_warning(view))
         }
         @match advised_bridge {
-            Some(bridge) => {
-                (render_advice(&render_bridge_remedy(view, bridge, &[&node.name])))
-            }
+            Some(bridge) => (render_advice(&render_bridge_remedy(view, bridge, &[&node.name]))),
             None => (warning_if_no_network(view, host)),
         }
         (render_edit_step(view, &fields, Page::Guests.path()))

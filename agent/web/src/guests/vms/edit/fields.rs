@@ -35,9 +35,8 @@ pub(super) fn render_fields(
     images: &ImageOffers,
     devices: &[NamedDevice],
 ) -> Markup {
-    let view = &page.view;
-    let vm = &page.vm;
-    let labels = &page.view.messages().vms;
+    let VmView { view, vm, .. } = page;
+    let labels = &view.messages().vms;
     match kind {
         EditKind::Fields(row) => render_row_fields(widgets, host, vm, row),
         EditKind::Name => {
@@ -61,9 +60,7 @@ pub(super) fn render_fields(
             (render_cd_fields(widgets, host, None))
         },
         EditKind::RemoveCd(_) => html! { p { (labels.remove_cd_means) } },
-        EditKind::UpgradeHardware => html! {
-            p { (labels.upgrade_means) }
-        },
+        EditKind::UpgradeHardware => html! { p { (labels.upgrade_means) } },
         EditKind::Boot => render_boot_fields(widgets, vm),
         EditKind::Onboot => {
             widgets.field("onboot", labels.onboot).help(labels.onboot_help).checkbox()
@@ -73,10 +70,8 @@ pub(super) fn render_fields(
         }
         EditKind::Secrets => {
             let labels = &widgets.view.messages().vm_recovery;
-            widgets
-                .field("secrets", labels.store_secrets)
-                .help(labels.store_secrets_help)
-                .checkbox()
+            let field = widgets.field("secrets", labels.store_secrets);
+            field.help(labels.store_secrets_help).checkbox()
         }
         EditKind::Template => html! {
             (page.warning_if_running())
@@ -98,24 +93,20 @@ pub(super) fn render_fields(
             let help = (labels.grow_help)(&disk.size.to_string());
             widgets.field("size", labels.new_size).help(&help).input()
         }
-        EditKind::AttachDisk(disk) => {
-            html! {
-                p { (labels.attach_means) }
-                div.break { (render_disk(view, disk, VmStage::Existing)) }
-            }
-        }
+        EditKind::AttachDisk(disk) => html! {
+            p { (labels.attach_means) }
+            div.break { (render_disk(view, disk, VmStage::Existing)) }
+        },
         EditKind::RemoveDisk(disk) => html! {
             p { b { (labels.delete_disk_means) } @if vm.running { " " (labels.detach_disk_means) } }
             div.break { (render_removed_disk(view, disk)) }
             // The submission is rejected if the VM's state or the disk has changed meanwhile.
             input type="hidden" name=(FINGERPRINT_FIELD) value=(removal_fingerprint(vm, disk));
         },
-        EditKind::AddCard => {
-            html! {
-                (warning_if_no_network(view, host))
-                (render_card_fields(widgets, host, vm, None))
-            }
-        }
+        EditKind::AddCard => html! {
+            (warning_if_no_network(view, host))
+            (render_card_fields(widgets, host, vm, None))
+        },
         EditKind::SetCard(card) => render_card_fields(widgets, host, vm, Some(card)),
         EditKind::Nesting => render_nesting_field(widgets, host),
         EditKind::AddMount => render_mount_fields(widgets, host),
@@ -126,12 +117,10 @@ pub(super) fn render_fields(
         EditKind::AddDevice => render_new_device_fields(page, widgets, devices),
         EditKind::SetDevice(_) => render_option_fields(widgets),
         EditKind::RemoveDevice(_) => html! { p { (view.messages().passthrough.remove_means) } },
-        EditKind::RemoveCard(card) => {
-            html! {
-                p { (labels.remove_card_means) }
-                div { (render_card(view, card, VmStage::Existing)) }
-            }
-        }
+        EditKind::RemoveCard(card) => html! {
+            p { (labels.remove_card_means) }
+            div { (render_card(view, card, VmStage::Existing)) }
+        },
     }
 }
 
@@ -198,8 +187,7 @@ fn render_row_fields(
 }
 
 fn render_cd_fields(widgets: &Widgets<'_>, host: &VmHost, cd: Option<&CdDetails>) -> Markup {
-    let fields: Vec<_> = CD_FIELDS.iter().collect();
-    widgets.device_fields(host, &fields, cd)
+    widgets.device_fields(host, &Vec::from_iter(CD_FIELDS), cd)
 }
 
 fn render_image_field(

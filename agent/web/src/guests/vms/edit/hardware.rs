@@ -15,15 +15,16 @@ use peerage_api::text::url_encoded;
 
 use crate::guests::vms::details::{
     Row, VmStage, cloud_init_rows, cloud_init_title, find_mount, hardware_rows, named_row,
-    option_rows, rare_rows, render_warnings,
+    option_rows, rare_rows,
 };
 use crate::guests::vms::fields::item_label;
 use crate::guests::vms::job::fetch_job_warnings;
 use crate::guests::vms::passthrough::may_pass_devices;
 use crate::guests::vms::target::VmView;
+use crate::guests::vms::widgets::render_warnings;
 use crate::guests::vms::{failover, startup};
 use crate::icons::Icon;
-use crate::state::guest_url;
+use crate::state::{guest_url, is_template};
 use crate::view::View;
 
 pub(crate) async fn show_hardware(mut page: VmView) -> Response {
@@ -42,7 +43,7 @@ pub(crate) async fn show_hardware(mut page: VmView) -> Response {
     let rare = rare_rows(view, vm);
     let content = html! {
         div.stack {
-            (render_warnings(view, vm))
+            (render_warnings(view, &vm.warnings))
             @if !vm.pending.is_empty() { (render_pending(&page, may_modify)) }
             section.panel #hardware aria-label=(labels.hardware) {
                 (render_table(&page, &hardware_rows(view, vm, VmStage::Existing), may_modify))
@@ -82,6 +83,13 @@ fn all_option_rows(view: &View, vm: &VmDetails) -> Vec<Row> {
     rows
 }
 
+/// Renders the link from the panel `title` to its form.
+fn render_edit_link(page: &VmView, form_path: &str, title: &str) -> Markup {
+    let edit = page.view.messages().lists.edit;
+    let url = format!("{}/{form_path}", page.hardware_url());
+    html! { a.btn href=(url) aria-label={ (edit) " " (title) } { (edit) } }
+}
+
 fn render_notes(page: &VmView, may_modify: bool) -> Markup {
     let messages = page.view.messages();
     let title = messages.vm_import.notes;
@@ -89,13 +97,7 @@ fn render_notes(page: &VmView, may_modify: bool) -> Markup {
         section.panel #notes {
             header {
                 h2 { (title) }
-                @if may_modify {
-                    a.btn href={ (page.hardware_url()) "/notes" }
-                        aria-label={ (messages.lists.edit) " " (title) }
-                    {
-                        (messages.lists.edit)
-                    }
-                }
+                @if may_modify { (render_edit_link(page, "notes", title)) }
             }
             @match &page.vm.notes {
                 Some(notes) => div.body.lines.break { (notes) },
@@ -116,13 +118,7 @@ fn render_cloud_init(page: &VmView, may_modify: bool) -> Markup {
                 @if is_pending(&vm.pending, &HardwareItem::CloudInit) {
                     span.s.warn { (messages.vms.pending_badge) }
                 }
-                @if may_modify {
-                    a.btn href={ (page.hardware_url()) "/cloud-init" }
-                        aria-label={ (messages.lists.edit) " " (title) }
-                    {
-                        (messages.lists.edit)
-                    }
-                }
+                @if may_modify { (render_edit_link(page, "cloud-init", title)) }
             }
             @match &vm.cloud_init {
                 Some(_) => (render_table(page, &cloud_init_rows(view, vm), may_modify)),
@@ -164,7 +160,7 @@ fn render_header_buttons(page: &VmView, may_modify: bool) -> Markup {
 }
 
 /// Renders the More menu of a VM or a container, with the actions that the user may take.
-pub(crate) fn render_vm_menu(view: &View, guest: &Guest, is_template: bool) -> Markup {
+pub(crate) fn render_vm_menu(view: &View, guest: &Guest) -> Markup {
     let labels = &view.messages().vms;
     let url = guest_url(guest);
     let may_modify = view.is_allowed(Privilege::GuestModify.on(guest.resource()));
@@ -180,7 +176,7 @@ pub(crate) fn render_vm_menu(view: &View, guest: &Guest, is_template: bool) -> M
                         a href={ (url) "/hardware/name" } { (view.messages().vm_changes.rename) }
                         a href={ (url) "/hardware/notes" } { (view.messages().vm_changes.edit_notes) }
                         a href={ (url) "/hardware/template" } {
-                            (if is_template { view.kind_texts(guest.kind).from_template } else { labels.to_template })
+                            (if is_template(guest) { view.kind_texts(guest.kind).from_template } else { labels.to_template })
                         }
                         a href={ (url) "/remove" } { (view.messages().lists.remove) }
                     }
@@ -250,9 +246,8 @@ fn row_buttons(page: &VmView, item: &HardwareItem) -> Vec<RowButton> {
     if *item == HardwareItem::HardwareRevision {
         let action = page.view.messages().vms.upgrade;
         let is_old = page.vm.hardware_revision.is_some_and(|revision| revision < NEWEST_REVISION);
-        return Vec::from_iter(
-            is_old.then(|| RowButton { form_path: "upgrade".to_owned(), action }),
-        );
+        let upgrade = RowButton { form_path: "upgrade".to_owned(), action };
+        return if is_old { vec![upgrade] } else { Vec::new() };
     }
     if has_edit_form(item) {
         let action = page.view.messages().lists.edit;
@@ -288,22 +283,17 @@ fn device_buttons(page: &VmView, name: &str) -> Vec<RowButton> {
         return vec![RowButton::new("remove-mount", name, lists.remove)];
     }
     if let Some(disk) = vm.disks.iter().find(|disk| disk.name == name) {
+        let move_disk = RowButton::new("move-disk", name, view.messages().vm_changes.move_disk);
+        let grow = RowButton::new("grow-disk", name, labels.grow);
         if !vm.id.capabilities().has_virtual_hardware {
-            let move_disk = RowButton::new("move-disk", name, view.messages().vm_changes.move_disk);
-            return vec![move_disk, RowButton::new("grow-disk", name, labels.grow)];
+            return vec![move_disk, grow];
         }
-        let mut buttons = vec![
-            RowButton::new("set-disk", name, lists.edit),
-            RowButton::new("move-disk", name, view.messages().vm_changes.move_disk),
-        ];
+        let mut buttons = vec![RowButton::new("set-disk", name, lists.edit), move_disk];
         if vm.template {
             return buttons;
         }
-        let attach_or_grow = if disk.detached {
-            RowButton::new("attach-disk", name, labels.attach)
-        } else {
-            RowButton::new("grow-disk", name, labels.grow)
-        };
+        let attach_or_grow =
+            if disk.detached { RowButton::new("attach-disk", name, labels.attach) } else { grow };
         buttons.extend([attach_or_grow, RowButton::new("remove-disk", name, lists.remove)]);
         return buttons;
     }
@@ -313,12 +303,12 @@ fn device_buttons(page: &VmView, name: &str) -> Vec<RowButton> {
             RowButton::new("remove-cd", name, lists.remove),
         ];
     }
-    if let Some(of_host) = vm.devices.iter().find(|other| other.name.item() == name) {
-        let has_form = of_host.kind == DeviceKind::Pci && may_pass_devices(page);
-        let mut buttons =
-            Vec::from_iter(has_form.then(|| RowButton::new("set-device", name, lists.edit)));
-        buttons.push(RowButton::new("remove-device", name, lists.remove));
-        return buttons;
+    if let Some(device) = vm.devices.iter().find(|device| device.name.item() == name) {
+        let remove = RowButton::new("remove-device", name, lists.remove);
+        if device.kind == DeviceKind::Pci && may_pass_devices(page) {
+            return vec![RowButton::new("set-device", name, lists.edit), remove];
+        }
+        return vec![remove];
     }
     if vm.nets.iter().any(|card| card.name == name) {
         return vec![

@@ -71,9 +71,9 @@ pub(super) fn boot_devices(vm: &VmDetails) -> Vec<String> {
     let disks = vm.disks.iter().filter(|disk| !disk.detached).map(|disk| disk.name.as_str());
     let cards = vm.nets.iter().map(|card| card.name.as_str());
     let further_cds = vm.cds.iter().skip(1).map(|cd| cd.name.as_str());
-    let own = disks.chain(["cdrom"]).chain(further_cds).chain(cards).map(str::to_owned);
-    let of_host = vm.devices.iter().filter(|device| device.kind == DeviceKind::Pci);
-    own.chain(of_host.map(|device| device.name.item())).collect()
+    let emulated = disks.chain(["cdrom"]).chain(further_cds).chain(cards).map(str::to_owned);
+    let host_devices = vm.devices.iter().filter(|device| device.kind == DeviceKind::Pci);
+    emulated.chain(host_devices.map(|device| device.name.item())).collect()
 }
 
 /// Returns the name of the field for a place in the boot order, counted from 1.
@@ -94,7 +94,7 @@ impl<'e> EditKind<'e> {
         let disk = vm.disks.iter().find(|disk| disk.name == device);
         let card = vm.nets.iter().find(|card| card.name == device);
         let cd = vm.cds.iter().find(|cd| cd.name == device);
-        let of_host = vm.devices.iter().find(|other| other.name.item() == device);
+        let host_device = vm.devices.iter().find(|other| other.name.item() == device);
         Some(match segment {
             "name" => Self::Name,
             "notes" => Self::Notes,
@@ -122,8 +122,8 @@ impl<'e> EditKind<'e> {
             "set-net" => Self::SetCard(card?),
             "remove-net" => Self::RemoveCard(card?),
             "add-device" => Self::AddDevice,
-            "set-device" => Self::SetDevice(of_host?),
-            "remove-device" => Self::RemoveDevice(of_host?),
+            "set-device" => Self::SetDevice(host_device?),
+            "remove-device" => Self::RemoveDevice(host_device?),
             "nesting" => Self::Nesting,
             "add-mount" => Self::AddMount,
             "remove-mount" => Self::RemoveMount(find_mount(vm, device)?),
@@ -138,61 +138,54 @@ impl<'e> EditKind<'e> {
     pub(super) fn labels(self, view: &View, vm: &VmDetails) -> FormLabels {
         let messages = view.messages();
         let labels = &messages.vms;
-        let save =
-            |title: &str| FormLabels { title: title.to_owned(), button: messages.forms.save };
-        let add = |title: &str| FormLabels { title: title.to_owned(), button: messages.forms.add };
-        let on_device = |action: &'static str, name: &str| FormLabels {
-            title: format!("{action} {name}"),
-            button: action,
-        };
-        match self {
-            Self::Fields(row) => save(row_label(view, row)),
-            Self::Name => save(labels.name),
-            Self::Notes => save(messages.vm_import.notes),
-            Self::Startup => save(messages.vm_changes.startup),
-            Self::Failover => save(messages.failover.title),
-            Self::Revert => {
-                let action = messages.vm_changes.revert;
-                FormLabels { title: action.to_owned(), button: action }
+        let save = messages.forms.save;
+        let add = messages.forms.add;
+        let remove = messages.lists.remove;
+        let move_disk = messages.vm_changes.move_disk;
+        let (title, button): (&str, _) = match self {
+            Self::Fields(row) => (row_label(view, row), save),
+            Self::Name => (labels.name, save),
+            Self::Notes => (messages.vm_import.notes, save),
+            Self::Startup => (messages.vm_changes.startup, save),
+            Self::Failover => (messages.failover.title, save),
+            Self::Revert => (messages.vm_changes.revert, messages.vm_changes.revert),
+            Self::Cdrom => (labels.cdrom, save),
+            Self::Boot => (labels.boot, save),
+            Self::Onboot => (labels.onboot, save),
+            Self::Protection => (labels.protection, save),
+            Self::Secrets => (messages.vm_recovery.store_secrets, save),
+            Self::Template if vm.template => {
+                let action = view.kind_texts(vm.id.kind()).from_template;
+                (action, action)
             }
-            Self::MoveDisk(disk) => on_device(messages.vm_changes.move_disk, &disk.name),
-            Self::Cdrom => save(labels.cdrom),
-            Self::Boot => save(labels.boot),
-            Self::Onboot => save(labels.onboot),
-            Self::Protection => save(labels.protection),
-            Self::Secrets => save(view.messages().vm_recovery.store_secrets),
-            Self::Template => {
-                let action = if vm.template {
-                    view.kind_texts(vm.id.kind()).from_template
-                } else {
-                    labels.to_template
-                };
-                FormLabels { title: action.to_owned(), button: action }
-            }
-            Self::CloudInit => save(cloud_init_title(view, vm)),
-            Self::Nesting => save(messages.containers.nesting),
-            Self::AddMount => add(messages.containers.add_directory),
-            Self::RemoveMount(mount) => on_device(messages.lists.remove, &mount.path),
+            Self::Template => (labels.to_template, labels.to_template),
+            Self::CloudInit => (cloud_init_title(view, vm), save),
             Self::UpgradeHardware => {
-                on_device(labels.upgrade, item_label(view, &HardwareItem::HardwareRevision))
+                let revision = item_label(view, &HardwareItem::HardwareRevision);
+                (&format!("{} {revision}", labels.upgrade), labels.upgrade)
             }
-            Self::AddCd => add(labels.add_cd),
-            Self::SetCd(cd) => save(&format!("{} ({})", labels.cdrom, cd.name)),
-            Self::RemoveCd(cd) => on_device(messages.lists.remove, &cd.name),
-            Self::AddDisk => add(labels.add_disk),
-            Self::SetDisk(disk) => save(&format!("{} ({})", labels.disk, disk.name)),
-            Self::AddCard => add(labels.add_card),
-            Self::AddDevice => add(messages.passthrough.add_device),
+            Self::AddCd => (labels.add_cd, add),
+            Self::SetCd(cd) => (&format!("{} ({})", labels.cdrom, cd.name), save),
+            Self::RemoveCd(cd) => (&format!("{remove} {}", cd.name), remove),
+            Self::AddDisk => (labels.add_disk, add),
+            Self::SetDisk(disk) => (&format!("{} ({})", labels.disk, disk.name), save),
+            Self::GrowDisk(disk) => (&format!("{} {}", labels.grow, disk.name), labels.grow),
+            Self::MoveDisk(disk) => (&format!("{move_disk} {}", disk.name), move_disk),
+            Self::AttachDisk(disk) => (&format!("{} {}", labels.attach, disk.name), labels.attach),
+            Self::RemoveDisk(disk) => (&format!("{remove} {}", disk.name), remove),
+            Self::AddCard => (labels.add_card, add),
+            Self::SetCard(card) => (&format!("{} ({})", labels.card, card.name), save),
+            Self::RemoveCard(card) => (&format!("{remove} {}", card.name), remove),
+            Self::AddDevice => (messages.passthrough.add_device, add),
             Self::SetDevice(device) => {
-                save(&format!("{} ({})", messages.passthrough.host_device, device.name))
+                (&format!("{} ({})", messages.passthrough.host_device, device.name), save)
             }
-            Self::RemoveDevice(device) => on_device(messages.lists.remove, device.name.as_str()),
-            Self::GrowDisk(disk) => on_device(labels.grow, &disk.name),
-            Self::AttachDisk(disk) => on_device(labels.attach, &disk.name),
-            Self::RemoveDisk(disk) => on_device(messages.lists.remove, &disk.name),
-            Self::RemoveCard(card) => on_device(messages.lists.remove, &card.name),
-            Self::SetCard(card) => save(&format!("{} ({})", labels.card, card.name)),
-        }
+            Self::RemoveDevice(device) => (&format!("{remove} {}", device.name.as_str()), remove),
+            Self::Nesting => (messages.containers.nesting, save),
+            Self::AddMount => (messages.containers.add_directory, add),
+            Self::RemoveMount(mount) => (&format!("{remove} {}", mount.path), remove),
+        };
+        FormLabels { title: title.to_owned(), button }
     }
 
     /// Returns the VM's current values, with which the form is prefilled. They include the values
@@ -345,8 +338,8 @@ fn parse_row_into(
             return Err(EntryError::at(name, view.messages().vms.enter_value));
         }
 
-        // Only these settings have a usual value. Sending one that is unchanged could undo what the
-        // change of another field brings with it.
+        // A prefilled field with a usual value is sent only if the user has changed it. Otherwise it
+        // could undo a side effect of another field's change.
         if let Some(usual) = field.control.usual
             && is_prefilled(&field.control)
             && let Some(current) = (field.get)(vm)

@@ -17,13 +17,12 @@ use peerage_api::{ApiError, ErrorCode};
 use self::fields::render_fields;
 use self::kind::{EditKind, FormLabels};
 use super::failover;
-use super::job::follow_job;
+use super::job::follow_vm_task;
 use super::offers::ImageOffers;
 use super::passthrough::fetch_offers;
 use super::target::VmView;
 use super::widgets::Widgets;
-use super::widgets::entries::{Entries, EntryError, error_to_show};
-use crate::page::with_error_status;
+use super::widgets::entries::{Entries, EntryError, error_to_show, with_rejection_status};
 
 /// The checkbox that confirms the loss of UEFI variables or of a TPM's keys.
 const ACCEPT_LOSS: &str = "accept_loss";
@@ -62,11 +61,11 @@ async fn submit(
 ) -> Result<Response, EntryError> {
     let VmView { view, guest, vm } = page;
     entries.reject_and_erase_private_key(view)?;
-    let mut complete = entries.clone();
+    let mut with_units = entries.clone();
     if matches!(kind, EditKind::Fields(_) | EditKind::AddDisk) {
-        complete.append_units();
+        with_units.append_units();
     }
-    let changes = kind.to_changes(view, vm, &complete)?;
+    let changes = kind.to_changes(view, vm, &with_units)?;
     if changes == VmChanges::default() {
         return Ok(Redirect::to(&page.hardware_url()).into_response());
     }
@@ -85,9 +84,7 @@ async fn submit(
         return Err(EntryError::at(failover::ACCEPT, view.messages().failover.must_accept));
     }
 
-    let task = view.call(request).await?.task;
-    // Only a dry run has no task ID, so the empty default is never used.
-    Ok(follow_job(view, &task.unwrap_or_default()).await?)
+    follow_vm_task(view, view.call(request).await?).await
 }
 
 async fn load_form(
@@ -136,7 +133,7 @@ async fn load_form(
     let content =
         html! { div.stack.page-narrow { (page.if_permitted(Privilege::GuestModify, form)) } };
     let response = page.render_page(&title, &content);
-    with_error_status(error.map(|rejection| &rejection.error), response)
+    with_rejection_status(error, response)
 }
 
 /// Returns the warnings of a dry run of the form's change, unless that is refused.

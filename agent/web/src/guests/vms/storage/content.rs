@@ -54,7 +54,7 @@ impl View {
 
     /// Renders the backups that a node sees on a storage, if the user may see backups.
     pub(crate) async fn render_stored_backups(&self, storage: &str, node: Option<&str>) -> Markup {
-        if self.denial_reason(Privilege::GuestBackup.on(Resource::Anywhere)).is_some() {
+        if !self.is_allowed(Privilege::GuestBackup.on(Resource::Anywhere)) {
             return Markup::default();
         }
         let request = ListVmBackups {

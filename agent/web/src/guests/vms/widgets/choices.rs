@@ -40,6 +40,14 @@ impl Choices {
         self
     }
 
+    /// Appends an option, unless there already is one with this value.
+    pub(crate) fn option_if_missing(self, value: &str, label: &str) -> Self {
+        if self.options.iter().any(|option| option.value == value) {
+            return self;
+        }
+        self.option(value, label)
+    }
+
     /// Puts a blank option first. Removes any option with the same label, since the user could not
     /// distinguish the two.
     pub(crate) fn prepend_blank(&mut self, label: &str) {

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::str::FromStr;
 
+use axum::response::Response;
 use peerage_api::ApiError;
 use serde::Deserialize;
 
-use crate::widgets::input::bad_request;
+use crate::page::with_error_status;
+use crate::widgets::input::{bad_request, non_empty};
 
 /// Pairs of a field's name in API requests and its name in the forms, where the two differ. An
 /// error from the API has the first name, and must be shown at the input with the second.
@@ -29,14 +31,14 @@ pub(crate) struct EntryError {
 }
 
 impl EntryError {
-    pub(crate) fn at(field: &'static str, message: impl Display) -> Self {
+    pub(crate) fn at(field: &str, message: impl Display) -> Self {
         Self { field: Some(field.to_owned()), error: bad_request(message), others: Box::default() }
     }
 
     /// Returns this error or one of the others, if it is about the field.
     pub(crate) fn about(&self, field: &str) -> Option<&ApiError> {
-        let mut all = std::iter::once(self).chain(&self.others);
-        all.find(|one| one.field.as_deref() == Some(field)).map(|one| &one.error)
+        let mut errors = std::iter::once(self).chain(&self.others);
+        errors.find(|entry| entry.field.as_deref() == Some(field)).map(|entry| &entry.error)
     }
 }
 
@@ -50,6 +52,11 @@ pub(crate) fn error_to_show<'e>(
         Some(rejection) => &rejection.error,
         None => load_error,
     }
+}
+
+/// Gives the page of a rejected form the HTTP status of the error.
+pub(crate) fn with_rejection_status(rejection: Option<&EntryError>, page: Response) -> Response {
+    with_error_status(rejection.map(|rejection| &rejection.error), page)
 }
 
 impl From<ApiError> for EntryError {
@@ -78,8 +85,7 @@ impl Entries {
 
     /// Returns the trimmed text, unless it is empty.
     pub(crate) fn text(&self, name: &str) -> Option<String> {
-        let text = self.raw(name).trim();
-        if text.is_empty() { None } else { Some(text.to_owned()) }
+        non_empty(self.raw(name))
     }
 
     /// Returns the items of a list that is separated by commas or spaces.
@@ -101,17 +107,16 @@ impl Entries {
     }
 
     /// Parses an optional field. Returns `None` if the field is blank.
-    pub(crate) fn parse<T>(&self, name: &'static str) -> Result<Option<T>, EntryError>
+    pub(crate) fn parse<T>(&self, name: &str) -> Result<Option<T>, EntryError>
     where
         T: FromStr<Err: Display>,
     {
         let Some(text) = self.text(name) else { return Ok(None) };
-        let value = text.parse::<T>().map_err(|why| EntryError::at(name, why))?;
-        Ok(Some(value))
+        text.parse().map(Some).map_err(|why| EntryError::at(name, why))
     }
 
     /// Parses a required field. `if_empty` is the error message for a blank field.
-    pub(crate) fn require<T>(&self, name: &'static str, if_empty: &str) -> Result<T, EntryError>
+    pub(crate) fn require<T>(&self, name: &str, if_empty: &str) -> Result<T, EntryError>
     where
         T: FromStr<Err: Display>,
     {

@@ -50,6 +50,11 @@ pub(super) fn render_warning(text: &Markup) -> Markup {
     html! { div.notice.warned { i.g.warn aria-hidden="true" {} p.break { (text) } } }
 }
 
+/// Renders a warning for each of these messages of the API.
+pub(super) fn render_warnings(view: &View, messages: &[String]) -> Markup {
+    html! { @for message in messages { (render_warning(&view.render_message(message))) } }
+}
+
 /// Renders a warning of several paragraphs.
 pub(super) fn render_advice(paragraphs: &Markup) -> Markup {
     html! { div.notice.warned { i.g.warn aria-hidden="true" {} div.break { (paragraphs) } } }
