@@ -3,7 +3,6 @@
 //! The loose files serve the guests of every engine. `vms` serves those that peerage itself manages,
 //! and `images` the files from which they are created.
 
-mod actions;
 mod consoles;
 mod engine_actions;
 mod images;
@@ -12,6 +11,7 @@ mod migration;
 mod power;
 mod query;
 mod snapshots;
+mod tags;
 mod tree;
 mod vm_redaction;
 mod vms;
