@@ -6,6 +6,7 @@
 mod fields;
 pub(crate) mod hardware;
 mod kind;
+mod row_buttons;
 
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
