@@ -52,6 +52,7 @@ fn group_of(filter: &str) -> Option<&'static str> {
     if filter == ALL {
         return Some(ALL);
     }
+    // These two values are also the keys of their terms.
     [TAG, POOL].into_iter().find(|key| only_value_of(filter, key).is_some())
 }
 
