@@ -48,18 +48,15 @@ pub fn discover_engines(configured_paths: &EnginePaths) -> Vec<EngineSite> {
     let mut sites = Vec::new();
     for engine in Engine::ALL {
         let source = Source::from(engine);
-        match configured_paths.get(&engine) {
-            Some(location) => sites.extend(
-                location.clone().map(|location| EngineSite::at_configured_path(source, location)),
-            ),
-            None => {
-                let Some(site) = EngineSite::detect(source) else { continue };
-                sites.push(site);
-                if engine == Engine::Podman {
-                    let users = podman_users().into_iter().map(Some);
-                    sites.extend(
-                        users.filter_map(|user| EngineSite::detect(Source { engine, user })),
-                    );
+        if let Some(configured) = configured_paths.get(&engine) {
+            sites.extend(
+                configured.clone().map(|path| EngineSite::at_configured_path(source, path)),
+            );
+        } else if let Some(site) = EngineSite::detect(source) {
+            sites.push(site);
+            if engine == Engine::Podman {
+                for user in podman_users() {
+                    sites.extend(EngineSite::detect(Source { engine, user: Some(user) }));
                 }
             }
         }
@@ -77,57 +74,7 @@ impl EngineSite {
     /// Looks for an engine at its default location. Returns `None` if it is not installed. Reads
     /// files, so it may block.
     pub fn detect(source: Source) -> Option<Self> {
-        let location = match (source.engine, source.user) {
-            (Engine::Podman, Some(user)) => {
-                Some(format!("/run/user/{user}/podman/podman.sock").into())
-            }
-            (_, Some(_)) | (Engine::Other, _) => None,
-            (Engine::Docker, _) => {
-                // The podman-docker package makes this a symlink to Podman's socket.
-                let is_podman =
-                    fs::read_link("/run/docker.sock").is_ok_and(|to| to.ends_with("podman.sock"));
-                if_installed(
-                    &["/run/docker.sock", "/usr/bin/dockerd", "/usr/sbin/dockerd"],
-                    "/run/docker.sock",
-                )
-                .filter(|_| !is_podman)
-            }
-            (Engine::Podman, _) => if_installed(
-                &["/usr/bin/podman", "/usr/local/bin/podman"],
-                "/run/podman/podman.sock",
-            ),
-            (Engine::Incus, _) => first_existing(&[
-                "/var/lib/incus/unix.socket",
-                "/run/incus/unix.socket",
-                "/var/snap/lxd/common/lxd/unix.socket",
-                "/var/lib/lxd/unix.socket",
-            ]),
-            (Engine::Libvirt, _) => {
-                first_existing(&["/run/libvirt/virtqemud-sock-ro", "/run/libvirt/libvirt-sock-ro"])
-                    .or_else(|| {
-                        if_installed(&["/usr/sbin/libvirtd"], "/run/libvirt/libvirt-sock-ro")
-                    })
-                    .or_else(|| {
-                        if_installed(&["/usr/sbin/virtqemud"], "/run/libvirt/virtqemud-sock-ro")
-                    })
-            }
-            (Engine::Machined, _) => if_installed(
-                &["/usr/lib/systemd/systemd-machined", "/lib/systemd/systemd-machined"],
-                BUS,
-            )
-            .filter(|bus| bus.exists()),
-            (Engine::Lxc, _) => if_installed(&["/usr/bin/lxc-start"], "/var/lib/lxc"),
-            (Engine::Pve, _) => if_installed(&["/usr/sbin/qm"], "/etc/pve"),
-            (Engine::Qemu, _) => if_installed(
-                &[
-                    "/usr/share/qemu",
-                    "/usr/local/share/qemu",
-                    "/usr/share/qemu-kvm",
-                    "/usr/share/kvm",
-                ],
-                "/proc",
-            ),
-        }?;
+        let location = default_location(source)?;
         let owner = source.user.map(|uid| {
             let user = User::from_uid(Uid::from_raw(uid)).ok().flatten();
             user.map_or_else(|| uid.to_string(), |user| user.name)
@@ -164,48 +111,33 @@ impl EngineSite {
     /// For an engine that exits when idle, returns the modification times of the files that change
     /// when its guests do. Returns `None` for other engines. May block.
     pub(super) fn change_mtimes(&self) -> Option<Mtimes> {
+        let mut paths = Vec::new();
         match (self.source.engine, self.source.user) {
-            _ if self.is_configured => None,
+            _ if self.is_configured => return None,
             (Engine::Libvirt, _) => {
-                let folders =
-                    ["/etc/libvirt/qemu", "/etc/libvirt/qemu/autostart", "/run/libvirt/qemu"];
-                let files =
-                    folders.into_iter().flat_map(|folder| sorted_entries(Path::new(folder)));
-                Some(
-                    files
-                        .filter(|file| file.extension().is_some_and(|extension| extension == "xml"))
-                        // Only the directory shows a domain that came and went during a listing.
-                        .chain([folders[0].into()])
-                        .map(with_mtime)
-                        .collect(),
-                )
+                let definitions = "/etc/libvirt/qemu";
+                for folder in [definitions, "/etc/libvirt/qemu/autostart", "/run/libvirt/qemu"] {
+                    paths.extend(sorted_entries(Path::new(folder)));
+                }
+                paths.retain(|file| file.extension().is_some_and(|extension| extension == "xml"));
+                // Only the directory shows a domain that came and went during a listing.
+                paths.push(definitions.into());
             }
             (Engine::Podman, None) => {
-                let runtimes = ["/run/crun", "/run/runc", "/run/libpod/exits"];
-                Some(
-                    PODMAN_DATABASES
-                        .into_iter()
-                        .chain(runtimes)
-                        .map(|path| with_mtime(path.into()))
-                        .collect(),
-                )
+                paths.extend(PODMAN_DATABASES.map(PathBuf::from));
+                paths.extend(["/run/crun", "/run/runc", "/run/libpod/exits"].map(PathBuf::from));
             }
             // Watch the runtime directories, because a user's database is in their home directory,
             // which the privileged helper cannot access.
             (Engine::Podman, Some(user)) => {
-                let folders = ["crun", "runc", "libpod/tmp/exits", "containers/overlay-containers"];
-                let folders =
-                    folders.map(|folder| PathBuf::from(format!("/run/user/{user}/{folder}")));
-                Some(
-                    folders
-                        .iter()
-                        .flat_map(|folder| sorted_entries(folder))
-                        .map(with_mtime)
-                        .collect(),
-                )
+                for folder in ["crun", "runc", "libpod/tmp/exits", "containers/overlay-containers"]
+                {
+                    paths.extend(sorted_entries(Path::new(&format!("/run/user/{user}/{folder}"))));
+                }
             }
-            _ => None,
+            _ => return None,
         }
+        Some(paths.into_iter().map(with_mtime).collect())
     }
 
     /// Returns whether the files in `mtimes` reveal every change to a running guest. If not, the
@@ -217,9 +149,51 @@ impl EngineSite {
     }
 }
 
-/// Returns `location` if any of the files `signs` exists.
-fn if_installed(signs: &[&str], location: &str) -> Option<PathBuf> {
-    first_existing(signs).map(|_| location.into())
+/// Returns the socket or directory of an engine, if the engine is installed.
+fn default_location(source: Source) -> Option<PathBuf> {
+    match (source.engine, source.user) {
+        (Engine::Podman, Some(user)) => Some(format!("/run/user/{user}/podman/podman.sock").into()),
+        (_, Some(_)) | (Engine::Other, _) => None,
+        (Engine::Docker, _) => {
+            // The podman-docker package makes this a symlink to Podman's socket.
+            let socket = "/run/docker.sock";
+            if fs::read_link(socket).is_ok_and(|target| target.ends_with("podman.sock")) {
+                return None;
+            }
+            if_installed(&[socket, "/usr/bin/dockerd", "/usr/sbin/dockerd"], socket)
+        }
+        (Engine::Podman, _) => {
+            if_installed(&["/usr/bin/podman", "/usr/local/bin/podman"], "/run/podman/podman.sock")
+        }
+        (Engine::Incus, _) => first_existing(&[
+            "/var/lib/incus/unix.socket",
+            "/run/incus/unix.socket",
+            "/var/snap/lxd/common/lxd/unix.socket",
+            "/var/lib/lxd/unix.socket",
+        ]),
+        (Engine::Libvirt, _) => {
+            let modular = "/run/libvirt/virtqemud-sock-ro";
+            let monolithic = "/run/libvirt/libvirt-sock-ro";
+            first_existing(&[modular, monolithic])
+                .or_else(|| if_installed(&["/usr/sbin/libvirtd"], monolithic))
+                .or_else(|| if_installed(&["/usr/sbin/virtqemud"], modular))
+        }
+        (Engine::Machined, _) => {
+            let daemons = ["/usr/lib/systemd/systemd-machined", "/lib/systemd/systemd-machined"];
+            if_installed(&daemons, BUS).filter(|bus| bus.exists())
+        }
+        (Engine::Lxc, _) => if_installed(&["/usr/bin/lxc-start"], "/var/lib/lxc"),
+        (Engine::Pve, _) => if_installed(&["/usr/sbin/qm"], "/etc/pve"),
+        (Engine::Qemu, _) => if_installed(
+            &["/usr/share/qemu", "/usr/local/share/qemu", "/usr/share/qemu-kvm", "/usr/share/kvm"],
+            "/proc",
+        ),
+    }
+}
+
+/// Returns `location` if any of the `files` exists.
+fn if_installed(files: &[&str], location: &str) -> Option<PathBuf> {
+    first_existing(files).map(|_| location.into())
 }
 
 fn first_existing(paths: &[&str]) -> Option<PathBuf> {
@@ -228,10 +202,10 @@ fn first_existing(paths: &[&str]) -> Option<PathBuf> {
 
 /// Returns the sorted entries of a directory, or nothing if it cannot be read.
 pub(super) fn sorted_entries(folder: &Path) -> Vec<PathBuf> {
-    let all = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
-    let mut all: Vec<PathBuf> = all.take(4 * peerage_inventory::GUESTS_MAX).collect();
-    all.sort();
-    all
+    let paths = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut paths: Vec<PathBuf> = paths.take(4 * peerage_inventory::GUESTS_MAX).collect();
+    paths.sort();
+    paths
 }
 
 /// Returns the path with its modification time.

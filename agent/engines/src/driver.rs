@@ -3,9 +3,11 @@
 use std::fmt::Display;
 use std::io;
 use std::path::Path;
+use std::time::Duration;
 
 use peerage_guest::GuestError;
 use peerage_inventory::{Guest, Health};
+use tokio::net::UnixStream;
 
 /// Maximum length of an engine's error message, in characters.
 const MESSAGE_CHARS_MAX: usize = 500;
@@ -28,6 +30,14 @@ impl EngineError {
 
     pub(super) fn failed(why: impl Display) -> Self {
         Self::new(Health::Failed, why)
+    }
+
+    pub(super) fn timed_out(after: Duration) -> Self {
+        Self::new(Health::Hung, format!("it does not answer within {} s", after.as_secs()))
+    }
+
+    pub(super) fn closed() -> Self {
+        Self::new(Health::Absent, "it closed the connection without a response")
     }
 
     /// Converts an error from opening one of the engine's sockets or files.
@@ -76,6 +86,10 @@ pub(super) trait Driver: Send {
 
     /// Closes all connections, so that an idle engine can exit.
     fn disconnect(&mut self) -> impl Future<Output = ()> + Send;
+}
+
+pub(super) async fn connect_socket(path: &Path) -> Result<UnixStream, EngineError> {
+    UnixStream::connect(path).await.map_err(|error| EngineError::from_io(path, &error))
 }
 
 /// Parses an RFC 3339 time into Unix milliseconds. Returns `None` for the year 1, which engines use

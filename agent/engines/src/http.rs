@@ -14,11 +14,10 @@ use peerage_base::http::HttpConnection;
 use peerage_base::task::spawn_blocking;
 use peerage_inventory::Health;
 use serde::de::DeserializeOwned;
-use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use super::discovery::EngineSite;
-use super::driver::EngineError;
+use super::driver::{EngineError, connect_socket};
 use super::systemd;
 
 /// Maximum size of a response body, in bytes. 2,000 containers take about 3 MB.
@@ -70,18 +69,14 @@ impl EngineHttpClient {
             Some(reused) => reused,
             None => self.connect().await?,
         };
-        let (head, body) = connection
-            .send_request(Request::builder().method(method).uri(path), body)
-            .await?
-            .into_parts();
+        let request = Request::builder().method(method).uri(path);
+        let (head, body) = connection.send_request(request, body).await?.into_parts();
         let body = Limited::new(body, BODY_BYTES_MAX).collect().await.map_err(|error| {
-            match error.is::<LengthLimitError>() {
-                true => EngineError::failed(format!(
-                    "its response is larger than {} MiB",
-                    BODY_BYTES_MAX >> 20
-                )),
-                false => EngineError::failed(format!("its response is truncated: {error}")),
-            }
+            EngineError::failed(if error.is::<LengthLimitError>() {
+                format!("its response is larger than {} MiB", BODY_BYTES_MAX >> 20)
+            } else {
+                format!("its response is truncated: {error}")
+            })
         })?;
         self.idle_connection = Some(connection);
         Ok(Response::from_parts(head, body.to_bytes()))
@@ -136,10 +131,8 @@ impl EngineHttpClient {
         let response = connection.send_request(request, body).await?;
         let status = response.status();
         if status == StatusCode::SWITCHING_PROTOCOLS {
-            return hyper::upgrade::on(response)
-                .await
-                .map(TokioIo::new)
-                .map_err(EngineError::failed);
+            let upgraded = hyper::upgrade::on(response).await.map_err(EngineError::failed)?;
+            return Ok(TokioIo::new(upgraded));
         }
         let body =
             Limited::new(response.into_body(), LARGE_BYTES).collect().await.unwrap_or_default();
@@ -155,25 +148,17 @@ impl EngineHttpClient {
         // Do not connect to a stopped engine: socket activation would start it again, even while it
         // is stopping.
         if let Some(units) = self.site.activation_unit()
-            && timeout(SYSTEMD_TIMEOUT, systemd::awaits_socket_activation(units))
-                .await
-                .unwrap_or(false)
+            && timeout(SYSTEMD_TIMEOUT, systemd::awaits_socket_activation(units)).await == Ok(true)
         {
-            return Err(EngineError::new(
-                Health::Absent,
-                format!("{units}.service is not running"),
-            ));
+            let why = format!("{units}.service is not running");
+            return Err(EngineError::new(Health::Absent, why));
         }
-        let stream = UnixStream::connect(place)
-            .await
-            .map_err(|error| EngineError::from_io(place, &error))?;
+        let stream = connect_socket(place).await?;
         // Check who is listening, because a user can replace their socket with a symlink to root's
         // or another user's.
         if source.user.is_some() && stream.peer_cred().ok().map(|peer| peer.uid()) != source.user {
-            return Err(EngineError::failed(format!(
-                "another user listens on {}",
-                place.display()
-            )));
+            let why = format!("another user listens on {}", place.display());
+            return Err(EngineError::failed(why));
         }
         HttpConnection::handshake(stream).await.map(Connection).map_err(EngineError::failed)
     }
@@ -187,10 +172,11 @@ impl Connection {
     ) -> Result<Response<Incoming>, EngineError> {
         let request = request.header(HOST, "localhost").header(CONTENT_TYPE, "application/json");
         let request = request.body(Full::from(body.to_owned())).map_err(EngineError::failed)?;
-        self.0.send(request).await.map_err(|error| match error.is_parse() {
-            true => EngineError::failed(format!("its response is not valid HTTP: {error}")),
-            false => {
-                EngineError::new(Health::Absent, "it closed the connection without a response")
+        self.0.send(request).await.map_err(|error| {
+            if error.is_parse() {
+                EngineError::failed(format!("its response is not valid HTTP: {error}"))
+            } else {
+                EngineError::closed()
             }
         })
     }

@@ -22,13 +22,13 @@ use peerage_base::task::spawn;
 use peerage_guest::vm::TEMPLATE_STATUS;
 use peerage_guest::vm::container::{INSTANCE_PREFIX, NAME_KEY, PROJECT, STARTUP_KEY, TEMPLATE_KEY};
 use peerage_inventory::{
-    Action, Engine, GUESTS_MAX, Guest, Kind, Manager, ManagerKind, PowerOrder, PowerOutcome,
-    PveDetails, State, is_container_uuid, machine_id_hash,
+    Engine, GUESTS_MAX, Guest, Kind, Manager, ManagerKind, PveDetails, State, is_container_uuid,
+    machine_id_hash,
 };
 use peerage_monitor_proto::logs::{LogPage, LogQuery};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
-use serde_json::json;
+use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -147,6 +147,20 @@ struct InstanceState {
     network: Option<BTreeMap<String, Interface>>,
 }
 
+impl InstanceState {
+    fn apply_to(&self, guest: &mut Guest) {
+        guest.pid = u32::try_from(self.pid).ok().filter(|pid| *pid != 0);
+        // Take the addresses from Incus only for VMs and containers whose process is not
+        // visible. Those of other containers are read from `/proc`.
+        if guest.kind == Kind::Vm || !guest.pid.is_some_and(processes::process_exists) {
+            let interfaces = self.network.iter().flat_map(BTreeMap::values);
+            let addresses = interfaces.flat_map(|interface| interface.addresses.iter().flatten());
+            let global = addresses.filter(|address| address.scope == "global");
+            guest.addresses = global.filter_map(|address| address.address.parse().ok()).collect();
+        }
+    }
+}
+
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Interface {
@@ -185,10 +199,47 @@ impl Incus {
             return http::parse_json(response.into_body()).await;
         }
         let refusal = http::parse_json::<Envelope<IgnoredAny>>(response.into_body()).await;
-        Err(EngineError::failed(format!(
-            "{} ({status})",
-            refusal.map(|refusal| refusal.error).unwrap_or_default()
-        )))
+        let why = refusal.map(|refusal| refusal.error).unwrap_or_default();
+        Err(EngineError::failed(format!("{} ({status})", why)))
+    }
+
+    /// Adds the process IDs and addresses of the running guests, from the cache or, for as long as
+    /// [`STATE_TIMEOUT`] allows, from the engine.
+    async fn add_states(&mut self, guests: &mut [Guest]) {
+        let mut cache = std::mem::take(&mut self.instance_states);
+        let begun = Instant::now();
+        self.needs_relist = false;
+        for guest in guests {
+            if !matches!(guest.state, State::Running | State::Paused) {
+                continue;
+            }
+            let key = (guest.id.clone(), guest.since_ms);
+            let cached = cache.remove(&key);
+            let is_outdated = cached.as_ref().is_some_and(|(state, at)| {
+                (guest.kind == Kind::Vm || state.pid == 0) && at.elapsed() >= STATE_REFRESH_INTERVAL
+            });
+            let is_out_of_time = begun.elapsed() >= STATE_TIMEOUT;
+            let (state, fetched_at) = match cached {
+                Some(cached) if !is_outdated || is_out_of_time => cached,
+                None if is_out_of_time => {
+                    self.needs_relist = true;
+                    continue;
+                }
+                _ => (self.fetch_state(&key).await, Instant::now()),
+            };
+            state.apply_to(guest);
+            self.instance_states.insert(key, (state, fetched_at));
+        }
+    }
+
+    /// Fetches a state. If that fails, returns an empty one and retries in the background.
+    async fn fetch_state(&mut self, key: &RunKey) -> InstanceState {
+        if let Ok(Ok(state)) = timeout(STATE_TIMEOUT, self.get_metadata(&state_path(&key.0))).await
+        {
+            return state;
+        }
+        self.retry_state(key.clone());
+        InstanceState::default()
     }
 
     /// Fetches a state again. Without it a guest has no process ID, and so no load and no addresses.
@@ -211,16 +262,19 @@ impl Incus {
         });
     }
 
-    /// Waits for the background operation that a request has started.
-    async fn wait_for_operation(
+    /// Sends a request that starts a background operation, and waits for that.
+    async fn run_operation(
         &mut self,
-        begun: &Envelope<IgnoredAny>,
+        method: Method,
+        path: &str,
+        body: &Value,
     ) -> Result<(), EngineError> {
         #[derive(Deserialize)]
         struct Operation {
             #[serde(default)]
             err: String,
         }
+        let begun = self.request::<IgnoredAny>(method, path, &body.to_string()).await?;
         let Operation { err } =
             self.get_metadata(&format!("{}/wait", begun.operation_path())).await?;
         if err.is_empty() { Ok(()) } else { Err(EngineError::failed(err)) }
@@ -268,57 +322,15 @@ impl Driver for Incus {
     async fn list_guests(&mut self) -> Result<Vec<Guest>, EngineError> {
         // The server can join a cluster, or get another name in it, while it stays connected.
         self.connect().await?;
-        let all: Vec<Instance> =
+        let mut instances: Vec<Instance> =
             self.get_metadata("/1.0/instances?recursion=1&all-projects=true").await?;
-        let own = all
-            .into_iter()
-            .filter(|instance| self.location.is_none() || instance.location == self.location)
-            .filter(|instance| {
-                instance.created_as().is_none_or(|(prefix, _)| prefix == INSTANCE_PREFIX)
-            });
-        let mut guests: Vec<Guest> = own.take(GUESTS_MAX + 1).map(to_guest).collect();
-        let mut before = std::mem::take(&mut self.instance_states);
-        let begun = Instant::now();
-        self.needs_relist = false;
-        for guest in
-            guests.iter_mut().filter(|guest| matches!(guest.state, State::Running | State::Paused))
-        {
-            let key = (guest.id.clone(), guest.since_ms);
-            let known = before.remove(&key);
-            let is_old = known.as_ref().is_some_and(|(run, at)| {
-                (guest.kind == Kind::Vm || run.pid == 0) && at.elapsed() >= STATE_REFRESH_INTERVAL
-            });
-            let (run, at) = match known {
-                Some(known) if !is_old || begun.elapsed() >= STATE_TIMEOUT => known,
-                None if begun.elapsed() >= STATE_TIMEOUT => {
-                    self.needs_relist = true;
-                    continue;
-                }
-                _ => {
-                    let fetched =
-                        timeout(STATE_TIMEOUT, self.get_metadata(&state_path(&guest.id))).await;
-                    if !matches!(fetched, Ok(Ok(_))) {
-                        self.retry_state(key.clone());
-                    }
-                    (fetched.ok().and_then(Result::ok).unwrap_or_default(), Instant::now())
-                }
-            };
-            guest.pid = u32::try_from(run.pid).ok().filter(|pid| *pid != 0);
-            // Take the addresses from Incus only for VMs and containers whose process is not
-            // visible. Those of other containers are read from `/proc`.
-            if guest.kind == Kind::Vm || !guest.pid.is_some_and(processes::process_exists) {
-                let all = run
-                    .network
-                    .iter()
-                    .flat_map(BTreeMap::values)
-                    .flat_map(|interface| interface.addresses.iter().flatten());
-                guest.addresses = all
-                    .filter(|address| address.scope == "global")
-                    .filter_map(|address| address.address.parse().ok())
-                    .collect();
-            }
-            self.instance_states.insert(key, (run, at));
-        }
+        instances.retain(|instance| {
+            let is_local = self.location.is_none() || instance.location == self.location;
+            is_local && instance.created_as().is_none_or(|(prefix, _)| prefix == INSTANCE_PREFIX)
+        });
+        let mut guests: Vec<Guest> =
+            instances.into_iter().take(GUESTS_MAX + 1).map(to_guest).collect();
+        self.add_states(&mut guests).await;
         Ok(guests)
     }
 
@@ -346,27 +358,6 @@ impl Driver for Incus {
     }
 }
 
-async fn apply_power_action(
-    site: &EngineSite,
-    order: &PowerOrder,
-) -> Result<PowerOutcome, EngineError> {
-    let action = match order.action {
-        Action::Kill => "stop",
-        Action::Pause => "freeze",
-        Action::Resume => "unfreeze",
-        action => action.as_str(),
-    };
-    let request_body = json!({"action": action, "force": order.action == Action::Kill, "timeout": order.deadline().as_secs()});
-    let mut incus = Incus::new(site);
-    if order.action == Action::Start && is_container_uuid(&order.id) {
-        pool_mount::check_pool(&mut incus, &order.id).await?;
-    }
-    let begun = incus
-        .request::<IgnoredAny>(Method::PUT, &state_path(&order.id), &request_body.to_string())
-        .await?;
-    incus.wait_for_operation(&begun).await.map(|()| PowerOutcome::Done)
-}
-
 /// Reads the end of an instance's console. For a VM, Incus sends all that it has ever written.
 async fn read_console_log(
     site: &EngineSite,
@@ -378,13 +369,9 @@ async fn read_console_log(
     let (response, offset) =
         EngineHttpClient::new(site).get_part(&path, BodyPart::End, BYTES_MAX).await?;
     if !response.status().is_success() {
-        let error =
-            serde_json::from_slice::<serde_json::Value>(response.body()).unwrap_or_default();
-        return Err(EngineError::failed(format!(
-            "{} ({})",
-            error["error"].as_str().unwrap_or_default(),
-            response.status()
-        )));
+        let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+        let why = body["error"].as_str().unwrap_or_default();
+        return Err(EngineError::failed(format!("{} ({})", why, response.status())));
     }
     Ok(LogPage::from_buffer(response.body(), offset, query, |_| None))
 }
@@ -398,26 +385,20 @@ fn instance_path(id: &str, suffix: &str) -> String {
         return format!("/1.0/instances/{INSTANCE_PREFIX}{id}{suffix}?project={PROJECT}");
     }
     let (name, project) = id.split_once('@').unwrap_or((id, "default"));
-    format!(
-        "/1.0/instances/{}{suffix}?project={}",
-        url_encoded(name, false),
-        url_encoded(project, false)
-    )
+    let name = url_encoded(name, false);
+    format!("/1.0/instances/{name}{suffix}?project={}", url_encoded(project, false))
 }
 
 fn to_guest(instance: Instance) -> Guest {
-    let starts = instance.is_enabled("boot.autostart");
+    let starts_at_boot = instance.is_enabled("boot.autostart");
     let is_template = instance.is_enabled(TEMPLATE_KEY);
     let uuid = instance.created_as().map(|(_, uuid)| uuid.to_owned());
     let name = match instance.project.as_deref() {
         None | Some("" | "default") => instance.name,
         Some(project) => format!("{}@{project}", instance.name),
     };
-    let kind = if instance.r#type.as_deref() == Some("virtual-machine") {
-        Kind::Vm
-    } else {
-        Kind::Container
-    };
+    let is_vm = instance.r#type.as_deref() == Some("virtual-machine");
+    let kind = if is_vm { Kind::Vm } else { Kind::Container };
     let state = match instance.status_code {
         102 => State::Stopped,
         103 | 113 => State::Running,
@@ -432,20 +413,14 @@ fn to_guest(instance: Instance) -> Guest {
     let devices = instance.devices.into_iter().flatten();
     let fixed_macs = devices.filter_map(|(_, mut device)| device.remove("hwaddr"));
     let config = instance.expanded_config.or(instance.config).unwrap_or_default();
+    let chosen_macs = config.iter().filter(|(key, _)| key.ends_with(".hwaddr"));
+    let started_ms = instance.last_used_at.as_deref().and_then(parse_time_ms);
+
     let mut guest = Guest {
-        since_ms: instance
-            .last_used_at
-            .as_deref()
-            .and_then(parse_time_ms)
-            .filter(|_| !state.is_off()),
-        macs: config
-            .iter()
-            .filter(|(key, _)| key.ends_with(".hwaddr"))
-            .map(|(_, mac)| mac.clone())
-            .chain(fixed_macs)
-            .collect(),
+        since_ms: if state.is_off() { None } else { started_ms },
+        macs: chosen_macs.map(|(_, mac)| mac.clone()).chain(fixed_macs).collect(),
         image: config.get("image.description").cloned(),
-        manager: starts.then(|| Manager::new(ManagerKind::Autostart, "")),
+        manager: starts_at_boot.then(|| Manager::new(ManagerKind::Autostart, "")),
         machine: config.get("volatile.uuid").and_then(|uuid| machine_id_hash(uuid)),
         is_transient: instance.ephemeral == Some(true),
         ..Guest::new(Engine::Incus, &name, &name, kind, state, &instance.status)

@@ -38,7 +38,7 @@ pub use libvirt::guest_agent::domains_with_guest_agent;
 pub use libvirt::migration::{MigrationParameters, RunState};
 pub use libvirt::statistics::{DeviceCounters, DomainStatistics, read_domain_statistics};
 pub use logs::read_journal;
-pub use operations::{open_console, perform, perform_with_output, power, read_guest_log};
+pub use operations::{open_console, perform, perform_with_output, read_guest_log};
 pub use output::OutputSink;
 use peerage_inventory::{Engine, Health, Report};
 pub use processes::{Neighbours, Usage, count_running_by_cgroups, network_of, own_macs, usage_of};
@@ -46,7 +46,7 @@ pub use systemd::unit_exists;
 use tokio::sync::mpsc;
 
 use self::polled::PollingDriver;
-use self::watch::EngineWatcher;
+use self::watch::watch_with;
 
 /// Sends reports of an engine's guests and health until the receiver is dropped. Returns early,
 /// with the error, only if this user is denied access to the engine.
@@ -54,51 +54,23 @@ pub async fn watch(site: &EngineSite, reports: &mpsc::Sender<Report>) -> Option<
     let watching = async {
         match site.source.engine {
             Engine::Docker | Engine::Podman => {
-                EngineWatcher::watch_until_denied(site, docker::Docker::new(site), reports).await
+                watch_with(docker::Docker::new(site), site, reports).await
             }
-            Engine::Incus => {
-                EngineWatcher::watch_until_denied(site, incus::Incus::new(site), reports).await
-            }
-            Engine::Libvirt => {
-                EngineWatcher::watch_until_denied(site, libvirt::Libvirt::new(site), reports).await
-            }
-            Engine::Machined => {
-                EngineWatcher::watch_until_denied(site, machined::Machined::new(site), reports)
-                    .await
-            }
-            Engine::Lxc => {
-                EngineWatcher::watch_until_denied(
-                    site,
-                    PollingDriver::new(lxc::Lxc::new(site)),
-                    reports,
-                )
-                .await
-            }
-            Engine::Pve => {
-                EngineWatcher::watch_until_denied(
-                    site,
-                    PollingDriver::new(pve::Pve::new(site)),
-                    reports,
-                )
-                .await
-            }
+            Engine::Incus => watch_with(incus::Incus::new(site), site, reports).await,
+            Engine::Libvirt => watch_with(libvirt::Libvirt::new(site), site, reports).await,
+            Engine::Machined => watch_with(machined::Machined::new(site), site, reports).await,
+            Engine::Lxc => watch_with(PollingDriver::new(lxc::Lxc::new(site)), site, reports).await,
+            Engine::Pve => watch_with(PollingDriver::new(pve::Pve::new(site)), site, reports).await,
             Engine::Qemu => {
-                EngineWatcher::watch_until_denied(
-                    site,
-                    PollingDriver::new(qemu::Qemu::default()),
-                    reports,
-                )
-                .await
+                watch_with(PollingDriver::new(qemu::Qemu::default()), site, reports).await
             }
-            Engine::Other => unknown_engine_error(),
+            Engine::Other => {
+                EngineError::new(Health::Denied, "this version does not know the engine")
+            }
         }
     };
     tokio::select! {
         denied = Box::pin(watching) => Some(denied),
         () = reports.closed() => None,
     }
-}
-
-fn unknown_engine_error() -> EngineError {
-    EngineError { health: Health::Denied, why: "this version does not know the engine".to_owned() }
 }

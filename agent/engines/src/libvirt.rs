@@ -67,6 +67,13 @@ const NO_DRIVER: &str = "no connection driver available";
 /// Directory in which the QEMU driver keeps each domain's pid file.
 const PID_DIR: &str = "/run/libvirt/qemu";
 
+/// The flags of [`OPEN`].
+#[derive(Clone, Copy)]
+enum Access {
+    ReadWrite = 0,
+    ReadOnly = 1,
+}
+
 pub(super) struct Libvirt {
     socket: PathBuf,
     rpc: Option<LibvirtRpc>,
@@ -118,16 +125,14 @@ fn require_connection(rpc: &mut Option<LibvirtRpc>) -> Result<&mut LibvirtRpc, E
 impl Driver for Libvirt {
     async fn connect(&mut self) -> Result<(), EngineError> {
         self.devices.clear();
-        self.rpc = Some(open_connection(&self.socket, true).await?);
+        self.rpc = Some(open_connection(&self.socket, Access::ReadOnly).await?);
         Ok(())
     }
 
     async fn subscribe(&mut self) -> Result<(), EngineError> {
         // Subscribe to the lifecycle events of all domains.
-        require_connection(&mut self.rpc)?
-            .call_procedure(REGISTER, XdrWriter::default().put_u32(0).put_u32(0))
-            .await?
-            .map(drop)
+        let arguments = XdrWriter::default().put_u32(0).put_u32(0);
+        require_connection(&mut self.rpc)?.call_procedure(REGISTER, arguments).await?.map(drop)
     }
 
     async fn list_guests(&mut self) -> Result<Vec<Guest>, EngineError> {
@@ -136,12 +141,13 @@ impl Driver for Libvirt {
         // A new definition can have other devices.
         let changed = std::mem::take(&mut rpc.changed_domains);
         self.devices.retain(|domain, _| !changed.contains(&domain.name));
-        let all = list_domains(rpc, 0).await?;
+        let domains = list_domains(rpc, 0).await?;
         let transient = list_domains(rpc, TRANSIENT).await?;
         let autostart = list_domains(rpc, AUTOSTART).await?;
-        self.devices.retain(|domain, _| all.binary_search(domain).is_ok());
+        self.devices.retain(|domain, _| domains.binary_search(domain).is_ok());
+
         let mut guests = Vec::new();
-        for domain in all {
+        for domain in domains {
             // Skip a domain that has been undefined since it was listed.
             let Ok(mut reply) = rpc.call_procedure(GET_STATE, domain.encode().put_u32(0)).await?
             else {
@@ -155,31 +161,25 @@ impl Driver for Libvirt {
                 let xml = reply.read_string()?;
                 self.devices.insert(domain.clone(), (parse_devices(&xml), Marks::parse(&xml)));
             }
+
             let ((macs, image), Marks { is_template, vm_name, startup }) =
                 self.devices.get(&domain).cloned().unwrap_or_default();
             let word = if is_template && state.is_off() { TEMPLATE_STATUS } else { word };
             let pid = fs::read_to_string(Path::new(PID_DIR).join(format!("{}.pid", domain.name)));
             let pid = pid.ok().and_then(|pid| pid.trim().parse().ok()).filter(|_| !state.is_off());
+            let uuid = domain.uuid_string();
+            let name = vm_name.as_ref().unwrap_or(&domain.name);
+            let starts_at_boot = autostart.binary_search(&domain).is_ok();
             guests.push(Guest {
                 pid,
                 since_ms: pid.and_then(processes::start_time_ms),
                 macs,
                 pve: startup,
                 image,
-                manager: autostart
-                    .binary_search(&domain)
-                    .is_ok()
-                    .then(|| Manager::new(ManagerKind::Autostart, "")),
-                machine: machine_id_hash(&domain.uuid_string()),
+                manager: starts_at_boot.then(|| Manager::new(ManagerKind::Autostart, "")),
+                machine: machine_id_hash(&uuid),
                 is_transient: transient.binary_search(&domain).is_ok(),
-                ..Guest::new(
-                    Engine::Libvirt,
-                    &domain.uuid_string(),
-                    vm_name.as_ref().unwrap_or(&domain.name),
-                    Kind::Vm,
-                    state,
-                    word,
-                )
+                ..Guest::new(Engine::Libvirt, &uuid, name, Kind::Vm, state, word)
             });
         }
         Ok(guests)
@@ -191,16 +191,13 @@ impl Driver for Libvirt {
     }
 
     async fn ping(&mut self) -> Result<(), EngineError> {
-        require_connection(&mut self.rpc)?
-            .call_procedure(GET_VERSION, XdrWriter::default())
-            .await?
-            .map(drop)
+        let rpc = require_connection(&mut self.rpc)?;
+        rpc.call_procedure(GET_VERSION, XdrWriter::default()).await?.map(drop)
     }
 
     async fn disconnect(&mut self) {
-        if let Some(mut rpc) = self.rpc.take() {
-            // libvirt logs an error if a client disconnects without closing.
-            let _ = rpc.call_procedure(CLOSE, XdrWriter::default()).await;
+        if let Some(rpc) = self.rpc.take() {
+            close_connection(rpc).await;
         }
     }
 }
@@ -223,40 +220,32 @@ async fn apply_power_action(
         Action::Resume if is_asleep => (PM_WAKEUP, domain.put_u32(0), PowerOutcome::Done),
         Action::Resume => (RESUME, domain, PowerOutcome::Done),
     };
-    let done = rpc.call_procedure(procedure, arguments).await?;
-    let _ = rpc.call_procedure(CLOSE, XdrWriter::default()).await;
-    done.map(|_| outcome)
-}
-
-async fn reset_domain(site: &EngineSite, id: &str) -> Result<(), EngineError> {
-    let (mut rpc, domain) = open_domain(site, id).await?;
-    let done = rpc.call_procedure(RESET, domain.encode().put_u32(0)).await?;
-    // The result is known, so a failure to close changes nothing.
-    let _ = rpc.call_procedure(CLOSE, XdrWriter::default()).await;
-    done.map(drop)
+    let reply = rpc.call_procedure(procedure, arguments).await?;
+    close_connection(rpc).await;
+    reply.map(|_| outcome)
 }
 
 /// Opens a read-write connection, and finds the domain with this UUID.
 async fn open_domain(site: &EngineSite, id: &str) -> Result<(LibvirtRpc, Domain), EngineError> {
     let place = site.place.to_string_lossy();
-    let mut rpc =
-        open_connection(Path::new(place.strip_suffix("-ro").unwrap_or(&place)), false).await?;
-    let domain =
-        list_domains(&mut rpc, 0).await?.into_iter().find(|domain| domain.uuid_string() == id);
-    let domain = domain
-        .ok_or_else(|| EngineError::failed(format!("there is no domain {}", id.escape_debug())))?;
-    Ok((rpc, domain))
+    let socket = Path::new(place.strip_suffix("-ro").unwrap_or(&place));
+    let mut rpc = open_connection(socket, Access::ReadWrite).await?;
+    let domains = list_domains(&mut rpc, 0).await?;
+    match domains.into_iter().find(|domain| domain.uuid_string() == id) {
+        Some(domain) => Ok((rpc, domain)),
+        None => Err(EngineError::failed(format!("there is no domain {}", id.escape_debug()))),
+    }
 }
 
 /// Connects to libvirt's QEMU driver, whatever `uri_default` names. On a host without it, connects to
 /// the default hypervisor.
-async fn open_connection(socket: &Path, only_reads: bool) -> Result<LibvirtRpc, EngineError> {
+async fn open_connection(socket: &Path, access: Access) -> Result<LibvirtRpc, EngineError> {
     let mut rpc = LibvirtRpc::connect(socket).await?;
     let mut auth_types = rpc.call_procedure(AUTH_LIST, XdrWriter::default()).await??;
     if auth_types.read_u32()? > 0 && auth_types.read_u32()? == POLKIT {
         rpc.call_procedure(AUTH_POLKIT, XdrWriter::default()).await??;
     }
-    let open = |uri| XdrWriter::default().put_u32(1).put_string(uri).put_u32(only_reads.into());
+    let open = |uri| XdrWriter::default().put_optional_string(Some(uri)).put_u32(access as u32);
     match rpc.call_procedure(OPEN, open("qemu:///system")).await? {
         Err(error) if error.why.contains(NO_DRIVER) => rpc.call_procedure(OPEN, open("")).await??,
         opened => opened?,
@@ -264,14 +253,21 @@ async fn open_connection(socket: &Path, only_reads: bool) -> Result<LibvirtRpc, 
     Ok(rpc)
 }
 
+/// libvirt logs an error if a client disconnects without this.
+async fn close_connection(mut rpc: LibvirtRpc) {
+    // If this fails, dropping `rpc` still closes the socket.
+    let _ = rpc.call_procedure(CLOSE, XdrWriter::default()).await;
+}
+
 /// Lists the domains that match `flags`, sorted.
 async fn list_domains(rpc: &mut LibvirtRpc, flags: u32) -> Result<Vec<Domain>, EngineError> {
     let mut reply =
         rpc.call_procedure(LIST, XdrWriter::default().put_u32(1).put_u32(flags)).await??;
     let count = (reply.read_u32()? as usize).min(GUESTS_MAX + 1);
-    let mut all = (0..count).map(|_| Domain::decode(&mut reply)).collect::<Result<Vec<_>, _>>()?;
-    all.sort();
-    Ok(all)
+    let mut domains =
+        (0..count).map(|_| Domain::decode(&mut reply)).collect::<Result<Vec<_>, _>>()?;
+    domains.sort();
+    Ok(domains)
 }
 
 /// Extracts the MAC addresses and the first disk from domain XML. libvirt writes each element on

@@ -62,13 +62,8 @@ pub async fn read_journal(units: &[String], query: &LogQuery) -> Result<LogPage,
         return Err(EngineError::new(Health::Denied, "only root can run journalctl"));
     }
     let mut command = Command::new("journalctl");
-    command.args([
-        "--quiet",
-        "--all",
-        "--output=json",
-        "--output-fields=MESSAGE",
-        &format!("--lines={}", query.tail.max(1)),
-    ]);
+    command.args(["--quiet", "--all", "--output=json", "--output-fields=MESSAGE"]);
+    command.arg(format!("--lines={}", query.tail.max(1)));
     command.args(units.iter().map(|unit| format!("--unit={unit}")));
     command.args(query.after.iter().map(|cursor| format!("--after-cursor={cursor}")));
     let runner = Runner::new(command, JOURNAL_TIMEOUT).redirect_stderr(Stdio::null());

@@ -6,15 +6,13 @@ mod operations;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use peerage_inventory::{
-    Action, Engine, Guest, Kind, Manager, ManagerKind, PowerOrder, PowerOutcome, State,
-};
+use peerage_inventory::{Engine, Guest, Kind, Manager, ManagerKind, State};
 
 pub(super) use self::operations::LxcEngine;
 use super::discovery::{EngineSite, SOCKETS, sorted_entries};
 use super::driver::EngineError;
 use super::polled::GuestScanner;
-use super::{command, processes};
+use super::processes;
 
 pub(super) struct Lxc {
     folder: PathBuf,
@@ -49,8 +47,8 @@ impl GuestScanner for Lxc {
         let running: Vec<&Path> = running.map(Path::new).collect();
         let guests = folders.iter().filter_map(|folder| {
             let name = folder.file_name()?.to_str()?;
-            let is_own = !self.has_pve || name.parse::<u32>().is_err();
-            is_own.then(|| read_container(folder, name, running.contains(&folder.as_path())))
+            let is_plain_lxc = !self.has_pve || name.parse::<u32>().is_err();
+            is_plain_lxc.then(|| read_container(folder, name, running.contains(&folder.as_path())))
         });
         Ok(guests.collect())
     }
@@ -66,35 +64,15 @@ fn read_container(folder: &Path, name: &str, is_running: bool) -> Guest {
     let config = fs::read_to_string(folder.join("config")).unwrap_or_default();
     let pairs = config.lines().filter_map(|line| line.split_once('='));
     let pairs = Vec::from_iter(pairs.map(|(key, value)| (key.trim(), value.trim())));
-    let starts = pairs.contains(&("lxc.start.auto", "1"));
+    let starts_at_boot = pairs.contains(&("lxc.start.auto", "1"));
     let pid = is_running.then(|| processes::init_pid(&group)).flatten();
+    let macs = pairs.iter().filter(|(key, _)| key.ends_with(".hwaddr"));
     Guest {
         pid,
         since_ms: pid.and_then(processes::start_time_ms),
-        macs: pairs
-            .iter()
-            .filter(|(key, _)| key.ends_with(".hwaddr"))
-            .map(|(_, mac)| mac.to_string())
-            .collect(),
-        manager: starts.then(|| Manager::new(ManagerKind::Autostart, "")),
+        macs: macs.map(|(_, mac)| mac.to_string()).collect(),
+        manager: starts_at_boot.then(|| Manager::new(ManagerKind::Autostart, "")),
         is_transient: pairs.contains(&("lxc.ephemeral", "1")),
         ..Guest::new(Engine::Lxc, name, name, Kind::Container, state, word)
     }
-}
-
-async fn apply_power_action(
-    site: &EngineSite,
-    order: &PowerOrder,
-) -> Result<PowerOutcome, EngineError> {
-    // Without --nokill, lxc-stop kills after a minute.
-    let (argv, outcome): (&[&str], _) = match order.action {
-        Action::Start => (&["lxc-start"], PowerOutcome::Done),
-        Action::Stop => (&["lxc-stop", "--nokill", "--nowait"], PowerOutcome::Begun),
-        Action::Restart => (&["lxc-stop", "--reboot", "--nowait"], PowerOutcome::Begun),
-        Action::Kill => (&["lxc-stop", "--kill"], PowerOutcome::Done),
-        Action::Pause => (&["lxc-freeze"], PowerOutcome::Done),
-        Action::Resume => (&["lxc-unfreeze"], PowerOutcome::Done),
-    };
-    let which = ["--lxcpath", &site.place.to_string_lossy(), "--name", &order.name];
-    command::run_command(None, &[argv, &which].concat()).await.map(|_| outcome)
 }

@@ -43,7 +43,7 @@ pub(super) struct Machined {
     socket: PathBuf,
     bus: Option<Bus>,
     signals: Option<MessageStream>,
-    images: Option<SystemTime>,
+    images_mtime: Option<SystemTime>,
     has_machines: bool,
 }
 
@@ -53,7 +53,7 @@ impl Machined {
             socket: site.place.clone(),
             bus: None,
             signals: None,
-            images: None,
+            images_mtime: None,
             has_machines: false,
         }
     }
@@ -72,16 +72,13 @@ impl Driver for Machined {
     }
 
     async fn subscribe(&mut self) -> Result<(), EngineError> {
-        self.signals = Some(
-            MessageStream::for_match_rule(SIGNALS, &self.connected_bus()?.0, None)
-                .await
-                .map_err(bus_error)?,
-        );
+        let signals = MessageStream::for_match_rule(SIGNALS, &self.connected_bus()?.0, None).await;
+        self.signals = Some(signals.map_err(bus_error)?);
         Ok(())
     }
 
     async fn list_guests(&mut self) -> Result<Vec<Guest>, EngineError> {
-        self.images = with_mtime(IMAGES.into()).1;
+        self.images_mtime = with_mtime(IMAGES.into()).1;
         let Self { bus: Some(bus), signals: Some(signals), .. } = self else {
             return Ok(Vec::new());
         };
@@ -96,7 +93,7 @@ impl Driver for Machined {
         loop {
             match timeout(POLL_INTERVAL, signals.next()).await {
                 Ok(signal) => return matches!(signal, Some(Ok(_))),
-                Err(_) if with_mtime(IMAGES.into()).1 != self.images => return true,
+                Err(_) if with_mtime(IMAGES.into()).1 != self.images_mtime => return true,
                 Err(_) => {}
             }
         }
@@ -112,7 +109,8 @@ impl Driver for Machined {
     }
 
     async fn disconnect(&mut self) {
-        (self.signals, self.bus) = (None, None);
+        self.signals = None;
+        self.bus = None;
     }
 }
 
@@ -130,22 +128,16 @@ async fn list_guests(bus: &Bus) -> Result<Vec<Guest>, EngineError> {
         images.iter().map(|image| &*image.0).filter(|name| !name.starts_with('.')).collect();
     let mut guests = Vec::new();
     // Skip the host itself, and libvirt's VMs, which the libvirt driver lists.
-    let own = machines
+    let guest_machines = machines
         .iter()
         .filter(|(_, class, service, _)| class != "host" && service != "libvirt-qemu");
-    for (name, class, _, object) in own.take(GUESTS_MAX) {
-        let all = ("org.freedesktop.machine1.Machine",);
+    for (name, class, _, object) in guest_machines.take(GUESTS_MAX) {
+        let interface = ("org.freedesktop.machine1.Machine",);
         // Skip a machine that has exited since it was listed.
-        let Ok(reply) = bus
-            .call_method(
-                (MACHINED, object.as_str()),
-                "org.freedesktop.DBus.Properties.GetAll",
-                &all,
-            )
-            .await
-        else {
-            continue;
-        };
+        let object = (MACHINED, object.as_str());
+        let reply =
+            bus.call_method(object, "org.freedesktop.DBus.Properties.GetAll", &interface).await;
+        let Ok(reply) = reply else { continue };
         let kind = if class == "vm" { Kind::Vm } else { Kind::Container };
         let guest =
             guest_from_properties(name, kind, reply.body().deserialize().map_err(bus_error)?);
@@ -216,12 +208,8 @@ async fn apply_power_action(
         }
         Some(_) => {}
     }
-    bus.call_method(
-        MANAGER,
-        "org.freedesktop.machine1.Manager.KillMachine",
-        &(&order.name, "leader", signal),
-    )
-    .await?;
+    let arguments = (&order.name, "leader", signal);
+    bus.call_method(MANAGER, "org.freedesktop.machine1.Manager.KillMachine", &arguments).await?;
     Ok(PowerOutcome::Begun)
 }
 
@@ -234,11 +222,9 @@ async fn start_machine(bus: &Bus, name: &str) -> Result<PowerOutcome, EngineErro
         .await?;
     let job: OwnedObjectPath = reply.body().deserialize().map_err(bus_error)?;
     let state = ("org.freedesktop.systemd1.Job", "State");
-    while bus
-        .call_method((SYSTEMD, job.as_str()), "org.freedesktop.DBus.Properties.Get", &state)
-        .await
-        .is_ok()
-    {
+    let job = (SYSTEMD, job.as_str());
+    // The job's object disappears when the job has ended.
+    while bus.call_method(job, "org.freedesktop.DBus.Properties.Get", &state).await.is_ok() {
         sleep(JOB_POLL_INTERVAL).await;
     }
     match bus.unit_active_state(&unit).await?.as_str() {

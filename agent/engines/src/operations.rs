@@ -3,7 +3,7 @@
 use peerage_console::Attachment;
 use peerage_guest::console::ConsoleRequest;
 use peerage_guest::{GuestError, GuestOperation, GuestOutcome, GuestRef};
-use peerage_inventory::{Engine, PowerOrder, PowerOutcome};
+use peerage_inventory::Engine;
 use peerage_monitor_proto::logs::{GuestLogQuery, LogPage};
 use tokio::time::timeout;
 
@@ -37,9 +37,6 @@ pub async fn perform(
 }
 
 /// Like [`perform`], and sends the engine's log of a migration to `output`.
-///
-/// # Errors
-/// As for [`perform`].
 pub async fn perform_with_output(
     site: &EngineSite,
     operation: &GuestOperation,
@@ -94,16 +91,6 @@ pub async fn open_console(
         Some(access) if !may_access_host => Err(GuestError::HostAccess(access)),
         access => Ok((engine.open_console(guest, request).await?, access.is_some())),
     }
-}
-
-/// Asks an engine to start or stop a guest. The caller must apply a timeout.
-///
-/// # Errors
-/// If the engine returns an error or cannot be reached.
-pub async fn power(site: &EngineSite, order: &PowerOrder) -> Result<PowerOutcome, EngineError> {
-    let checked = PowerOrder { source: site.source, ..order.clone() };
-    GuestOperation::Power(checked).validate().map_err(EngineError::failed)?;
-    engine_at(site).power(order).await
 }
 
 /// Reads lines of a guest's log. The caller must apply a timeout.

@@ -33,10 +33,10 @@ pub(super) struct Qemu {
 
 impl GuestScanner for Qemu {
     fn scan_guests(&mut self) -> Result<Vec<Guest>, EngineError> {
-        let all = fs::read_dir("/proc")
+        let entries = fs::read_dir("/proc")
             .map_err(|error| EngineError::from_io(Path::new("/proc"), &error))?;
         let mut before = std::mem::take(&mut self.processes);
-        for pid in all.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()) {
+        for pid in entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()) {
             let (scans, mut guest) = before.remove(&pid).unwrap_or_default();
             if scans < INITIAL_SCANS
                 || guest.is_some()
@@ -46,12 +46,8 @@ impl GuestScanner for Qemu {
             }
             self.processes.insert(pid, (scans.wrapping_add(1), guest));
         }
-        Ok(self
-            .processes
-            .values()
-            .filter_map(|(_, guest)| guest.clone())
-            .take(GUESTS_MAX)
-            .collect())
+        let guests = self.processes.values().filter_map(|(_, guest)| guest.clone());
+        Ok(guests.take(GUESTS_MAX).collect())
     }
 }
 
@@ -82,7 +78,7 @@ fn parse_cmdline(pid: u32, line: &str) -> Option<Guest> {
     let mut options = args.iter().flat_map(|word| word.split(','));
     // libvirt starts a QEMU without a machine to probe its capabilities.
     let is_probe = value("-machine").is_some_and(|machine| machine.starts_with("none"));
-    if line.is_empty() || is_probe || MANAGED_MARKERS.iter().any(|sign| line.contains(sign)) {
+    if line.is_empty() || is_probe || MANAGED_MARKERS.iter().any(|marker| line.contains(marker)) {
         return None;
     }
     let name = value("-name")

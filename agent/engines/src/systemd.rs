@@ -57,9 +57,9 @@ impl Bus {
             false => format!("_{byte:02x}"),
         });
         let object = format!("/org/freedesktop/systemd1/unit/{}", String::from_iter(escaped));
-        let wanted = ("org.freedesktop.systemd1.Unit", "ActiveState");
+        let property = ("org.freedesktop.systemd1.Unit", "ActiveState");
         let reply = self
-            .call_method((SYSTEMD, &object), "org.freedesktop.DBus.Properties.Get", &wanted)
+            .call_method((SYSTEMD, &object), "org.freedesktop.DBus.Properties.Get", &property)
             .await?;
         reply.body().deserialize::<OwnedVariant>().and_then(String::try_from).map_err(bus_error)
     }
@@ -117,9 +117,9 @@ pub(super) async fn unit_runs_container(
     // require `PODMAN_SYSTEMD_UNIT`, because Podman's own service starts monitors too but does not
     // set it.
     let group = pid.and_then(processes::parent_pid).and_then(processes::cgroup_path);
-    let holds_it = group.is_some_and(|group| group.split('/').any(|part| part == unit))
+    let holds_container = group.is_some_and(|group| group.split('/').any(|part| part == unit))
         && is_podman_unit(source, unit).await?;
-    Ok(holds_it
+    Ok(holds_container
         || container_in_exec_start(&start, source.engine)
             .is_some_and(|name| container.contains(&name)))
 }
@@ -181,10 +181,8 @@ pub(super) async fn control_unit(
     if action != Action::Start {
         run_systemctl(user, &["stop", "--", unit]).await?;
         // The unit's main process exits with the container's exit code, which is 137 after SIGKILL.
-        if unit_property(user, unit, "ExecMainStatus")
-            .await
-            .is_ok_and(|status| status.trim() == "137")
-        {
+        let status = unit_property(user, unit, "ExecMainStatus").await;
+        if status.is_ok_and(|status| status.trim() == "137") {
             outcome = PowerOutcome::Killed;
         }
     }

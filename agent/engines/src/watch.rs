@@ -1,5 +1,8 @@
 //! The list-and-watch loop for one engine: list its guests, follow its events, and list again after
 //! any interruption.
+//!
+//! A *session* lasts for one connection to the engine. Between sessions the loop waits, either for
+//! a backoff or until the modification times of the engine's files show a change.
 
 use std::time::Duration;
 
@@ -49,7 +52,7 @@ enum EngineSessionEnd {
 }
 
 /// The state of the loop for one engine.
-pub(super) struct EngineWatcher<'w> {
+struct EngineWatcher<'w> {
     site: &'w EngineSite,
     reports: &'w mpsc::Sender<Report>,
     last: Option<Report>,
@@ -58,56 +61,66 @@ pub(super) struct EngineWatcher<'w> {
     failures: u32,
 }
 
-impl<'w> EngineWatcher<'w> {
-    /// Watches the engine and sends reports, until the engine denies access to this user.
-    pub(super) async fn watch_until_denied(
-        site: &'w EngineSite,
-        mut driver: impl Driver,
-        reports: &'w mpsc::Sender<Report>,
-    ) -> EngineError {
-        let mut watch = Self { site, reports, last: None, last_sent: Instant::now(), failures: 0 };
-        loop {
-            let begun = Instant::now();
-            let life = watch.read_blocking(EngineSite::startup_mtimes).await;
-            let mtimes = watch.read_blocking(EngineSite::change_mtimes).await;
-            let idle_exit = mtimes.as_ref().map(|mtimes| site.mtimes_reveal_all_changes(mtimes));
-            let outcome = watch.run_session(&mut driver, idle_exit).await;
-            let _ = timeout(POLL_INTERVAL, driver.disconnect()).await;
-            let has_lasted = begun.elapsed() > 2 * CALL_TIMEOUT && watch.is_healthy();
-            let failures = if has_lasted { 0 } else { watch.failures };
-            watch.failures = failures.saturating_add(1);
-            match outcome {
-                Ok(EngineSessionEnd::Idle) => {
-                    watch.failures = 0;
-                    watch.wait_for_change(EngineSite::change_mtimes, mtimes).await;
-                }
-                Ok(EngineSessionEnd::Broken) => sleep(REOPEN.wait(failures)).await,
-                Err(error) if error.health == Health::Denied => return error,
-                Err(EngineError { health, why }) => {
-                    watch.report_if_changed(Report::Trouble { health, why }).await;
-                    if timeout(
-                        RETRY.wait(failures),
-                        watch.wait_for_change(EngineSite::startup_mtimes, life),
-                    )
-                    .await
-                    .is_ok()
-                    {
-                        watch.failures = 0;
-                    }
+/// When an engine may be left without a connection, so that it can exit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IdleExit {
+    /// The engine does not exit when it is idle.
+    Never,
+    WhileNoGuestRuns,
+    /// Its files reveal even the changes to running guests.
+    Always,
+}
+
+/// Watches an engine and sends reports, until the engine denies access to this user.
+pub(super) async fn watch_with(
+    mut driver: impl Driver,
+    site: &EngineSite,
+    reports: &mpsc::Sender<Report>,
+) -> EngineError {
+    let mut watcher =
+        EngineWatcher { site, reports, last: None, last_sent: Instant::now(), failures: 0 };
+    loop {
+        let begun = Instant::now();
+        let startup_mtimes = watcher.read_blocking(EngineSite::startup_mtimes).await;
+        let mtimes = watcher.read_blocking(EngineSite::change_mtimes).await;
+        let idle_exit = match &mtimes {
+            None => IdleExit::Never,
+            Some(mtimes) if site.mtimes_reveal_all_changes(mtimes) => IdleExit::Always,
+            Some(_) => IdleExit::WhileNoGuestRuns,
+        };
+        let outcome = watcher.run_session(&mut driver, idle_exit).await;
+        let _ = timeout(POLL_INTERVAL, driver.disconnect()).await;
+
+        let has_lasted = begun.elapsed() > 2 * CALL_TIMEOUT && watcher.is_healthy();
+        let failures = if has_lasted { 0 } else { watcher.failures };
+        watcher.failures = failures.saturating_add(1);
+        match outcome {
+            Ok(EngineSessionEnd::Idle) => {
+                watcher.failures = 0;
+                watcher.wait_for_change(EngineSite::change_mtimes, mtimes).await;
+            }
+            Ok(EngineSessionEnd::Broken) => sleep(REOPEN.wait(failures)).await,
+            Err(error) if error.health == Health::Denied => return error,
+            Err(EngineError { health, why }) => {
+                watcher.report_if_changed(Report::Trouble { health, why }).await;
+                let restart = watcher.wait_for_change(EngineSite::startup_mtimes, startup_mtimes);
+                if timeout(RETRY.wait(failures), restart).await.is_ok() {
+                    watcher.failures = 0;
                 }
             }
         }
     }
+}
 
-    /// Lists the guests and follows events. `idle_exit` is `Some` for an engine that exits when
-    /// idle, and `Some(true)` if it can be left to exit even while guests run.
+impl EngineWatcher<'_> {
+    /// Lists the guests and follows events.
     async fn run_session(
         &mut self,
         driver: &mut impl Driver,
-        idle_exit: Option<bool>,
+        idle_exit: IdleExit,
     ) -> Result<EngineSessionEnd, EngineError> {
         with_call_timeout(driver.connect()).await?;
-        let mut is_subscribed = idle_exit.is_none();
+        let mut is_subscribed = idle_exit == IdleExit::Never;
         if is_subscribed {
             with_call_timeout(driver.subscribe()).await?;
         }
@@ -123,7 +136,9 @@ impl<'w> EngineWatcher<'w> {
             let is_active = guests.iter().any(|guest| !guest.state.is_off());
             let is_transitioning =
                 guests.iter().any(|guest| matches!(guest.state, State::Starting | State::Stopping));
-            if idle_exit.is_some_and(|always| always || !is_active) {
+            if idle_exit == IdleExit::Always
+                || (idle_exit == IdleExit::WhileNoGuestRuns && !is_active)
+            {
                 // If events were followed, the saved modification times are stale. End as `Broken`,
                 // so that they are read again.
                 return Ok(if is_subscribed {
@@ -133,22 +148,21 @@ impl<'w> EngineWatcher<'w> {
                 });
             }
             if !is_subscribed {
+                // List again, since a change before the subscription has sent no event.
                 with_call_timeout(driver.subscribe()).await?;
                 is_subscribed = true;
                 continue;
             }
-            let listed = Instant::now();
+
+            // Wait for a reason to list again, and ping the engine meanwhile.
+            let listed_at = Instant::now();
             let wait = if is_transitioning { POLL_INTERVAL } else { PING_INTERVAL };
             loop {
                 match timeout(wait, driver.wait_for_change()).await {
                     Ok(true) => break sleep(DEBOUNCE).await,
                     Ok(false) => return Ok(EngineSessionEnd::Broken),
-                    Err(_)
-                        if is_transitioning
-                            || (is_active && listed.elapsed() >= RELIST_INTERVAL) =>
-                    {
-                        break;
-                    }
+                    Err(_) if is_transitioning => break,
+                    Err(_) if is_active && listed_at.elapsed() >= RELIST_INTERVAL => break,
                     Err(_) => with_call_timeout(driver.ping()).await?,
                 }
                 self.send_keepalive().await;
@@ -171,12 +185,8 @@ impl<'w> EngineWatcher<'w> {
                     );
                     self.report_if_changed(Report::Trouble { health: Health::Slow, why }).await;
                 }
-                (
-                    timeout(LIST_TIMEOUT - CALL_TIMEOUT, listing)
-                        .await
-                        .map_err(|_| timeout_error(LIST_TIMEOUT))??,
-                    true,
-                )
+                let listed = timeout(LIST_TIMEOUT - CALL_TIMEOUT, listing).await;
+                (listed.map_err(|_| EngineError::timed_out(LIST_TIMEOUT))??, true)
             }
         };
         let guests: Vec<Guest> =
@@ -237,9 +247,5 @@ impl<'w> EngineWatcher<'w> {
 async fn with_call_timeout(
     call: impl Future<Output = Result<(), EngineError>>,
 ) -> Result<(), EngineError> {
-    timeout(CALL_TIMEOUT, call).await.map_err(|_| timeout_error(CALL_TIMEOUT))?
-}
-
-fn timeout_error(after: Duration) -> EngineError {
-    EngineError::new(Health::Hung, format!("it does not answer within {} s", after.as_secs()))
+    timeout(CALL_TIMEOUT, call).await.map_err(|_| EngineError::timed_out(CALL_TIMEOUT))?
 }

@@ -12,11 +12,10 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use peerage_base::descriptor::receive_fd;
 use peerage_inventory::{GUESTS_MAX, Health};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::Mutex;
 
-use super::driver::EngineError;
+use super::driver::{EngineError, connect_socket};
 
 const PROGRAM: u32 = 0x2000_8086;
 const HEADER_BYTES: usize = 28;
@@ -72,6 +71,18 @@ impl XdrWriter {
     pub(super) fn put_string(self, text: &str) -> Self {
         self.put_u32(text.len() as u32).put_opaque(text.as_bytes())
     }
+
+    pub(super) fn put_u64(self, number: u64) -> Self {
+        self.put_opaque(&number.to_be_bytes())
+    }
+
+    /// Appends optional data (RFC 4506, section 4.19).
+    pub(super) fn put_optional_string(self, text: Option<&str>) -> Self {
+        match text {
+            Some(text) => self.put_u32(1).put_string(text),
+            None => self.put_u32(0),
+        }
+    }
 }
 
 /// A decoder for the result of a call.
@@ -126,10 +137,7 @@ pub(super) struct LibvirtRpc {
 
 impl LibvirtRpc {
     pub(super) async fn connect(socket: &Path) -> Result<Self, EngineError> {
-        let stream = UnixStream::connect(socket)
-            .await
-            .map_err(|error| EngineError::from_io(socket, &error))?;
-        let (stream, writer) = stream.into_split();
+        let (stream, writer) = connect_socket(socket).await?.into_split();
         let reader = PacketReader { stream, buffer: BytesMut::new() };
         Ok(Self {
             reader,
@@ -162,9 +170,9 @@ impl LibvirtRpc {
     ) -> Result<Result<XdrReader, EngineError>, EngineError> {
         self.serial = self.serial.wrapping_add(1);
         let packet = encode_packet(program, [procedure, CALL, self.serial, OK], &arguments.0);
-        self.writer.write_all(&packet).await.map_err(|_| closed_error())?;
+        self.writer.write_all(&packet).await.map_err(|_| EngineError::closed())?;
         loop {
-            let (kind, serial, status, mut body) = self.reader.read_packet().await?;
+            let Packet { kind, serial, status, mut body } = self.reader.read_packet().await?;
             if kind == MESSAGE {
                 self.has_event = true;
                 self.note_changed_domain(&mut body);
@@ -187,13 +195,11 @@ impl LibvirtRpc {
 
     /// Waits for an event. Returns `false` if the connection has ended. Cancel-safe.
     pub(super) async fn wait_for_event(&mut self) -> bool {
-        self.has_event
-            || self
-                .reader
-                .read_packet()
-                .await
-                .map(|(.., mut body)| self.note_changed_domain(&mut body))
-                .is_ok()
+        if !self.has_event {
+            let Ok(mut packet) = self.reader.read_packet().await else { return false };
+            self.note_changed_domain(&mut packet.body);
+        }
+        true
     }
 
     /// Reads the start of a `remote_domain_event_callback_lifecycle_msg`.
@@ -206,7 +212,7 @@ impl LibvirtRpc {
     /// Receives the descriptor that follows the last reply.
     pub(super) async fn receive_descriptor(&mut self) -> Result<OwnedFd, EngineError> {
         let (_, descriptor) =
-            receive_fd(self.reader.stream.as_ref()).await.map_err(|_| closed_error())?;
+            receive_fd(self.reader.stream.as_ref()).await.map_err(|_| EngineError::closed())?;
         descriptor.ok_or_else(|| EngineError::failed("libvirt did not pass a file descriptor"))
     }
 
@@ -239,7 +245,9 @@ impl LibvirtStream {
     pub(super) async fn read(&self) -> Result<Option<Bytes>, EngineError> {
         let mut reader = self.reader.lock().await;
         loop {
-            if let (STREAM, _, status, XdrReader(data)) = reader.read_packet().await? {
+            if let Packet { kind: STREAM, status, body: XdrReader(data), .. } =
+                reader.read_packet().await?
+            {
                 return Ok((status == CONTINUE && !data.is_empty()).then_some(data));
             }
         }
@@ -258,41 +266,45 @@ fn encode_packet(program: u32, fields: [u32; 4], body: &[u8]) -> Vec<u8> {
     [&header.fold(XdrWriter::default(), XdrWriter::put_u32).0, body].concat()
 }
 
+struct Packet {
+    kind: u32,
+    serial: u32,
+    status: u32,
+    body: XdrReader,
+}
+
 struct PacketReader {
     stream: OwnedReadHalf,
     buffer: BytesMut,
 }
 
 impl PacketReader {
-    /// Reads the next packet and returns its type, serial, status and body. Cancel-safe.
-    async fn read_packet(&mut self) -> Result<(u32, u32, u32, XdrReader), EngineError> {
+    /// Reads the next packet. Cancel-safe.
+    async fn read_packet(&mut self) -> Result<Packet, EngineError> {
         loop {
-            let length = self
-                .buffer
-                .first_chunk()
-                .map_or(HEADER_BYTES, |word| u32::from_be_bytes(*word) as usize);
+            let length = match self.buffer.first_chunk() {
+                Some(word) => u32::from_be_bytes(*word) as usize,
+                None => HEADER_BYTES,
+            };
             if !(HEADER_BYTES..=PACKET_BYTES_MAX).contains(&length) {
-                return Err(EngineError::failed(format!(
-                    "the response is too large ({length} bytes)"
-                )));
+                let why = format!("the response is too large ({length} bytes)");
+                return Err(EngineError::failed(why));
             }
             let missing = length - self.buffer.len();
             if missing == 0 {
                 let mut packet = self.buffer.split().freeze();
+                // Skip the length, the program, the version and the procedure.
                 packet.advance(16);
-                return Ok((
-                    packet.get_u32(),
-                    packet.get_u32(),
-                    packet.get_u32(),
-                    XdrReader(packet),
-                ));
+                let kind = packet.get_u32();
+                let serial = packet.get_u32();
+                let status = packet.get_u32();
+                return Ok(Packet { kind, serial, status, body: XdrReader(packet) });
             }
             // Reading past the packet would discard a descriptor that follows it.
             self.buffer.reserve(missing);
-            if (&mut self.stream).take(missing as u64).read_buf(&mut self.buffer).await.unwrap_or(0)
-                == 0
-            {
-                return Err(closed_error());
+            let read = (&mut self.stream).take(missing as u64).read_buf(&mut self.buffer).await;
+            if read.unwrap_or(0) == 0 {
+                return Err(EngineError::closed());
             }
         }
     }
@@ -308,8 +320,4 @@ fn without_command_line(message: &str) -> &str {
         .and_then(|rest| rest.split_once(": "))
         .or(after_disk)
         .map_or(message, |(_, reason)| reason)
-}
-
-fn closed_error() -> EngineError {
-    EngineError::new(Health::Absent, "it closed the connection without a response")
 }

@@ -81,6 +81,8 @@ struct ExecOutput {
 pub(super) async fn start(site: &EngineSite, id: &str, request: &ConsoleRequest) -> ConsoleResult {
     let mut docker = Docker::new(site);
     docker.connect().await?;
+
+    // Create the exec instance.
     let has_terminal = request.terminal.is_some();
     let size = request.terminal.map(|size| [size.rows, size.columns]);
     let config = json!({
@@ -103,7 +105,7 @@ pub(super) async fn start(site: &EngineSite, id: &str, request: &ConsoleRequest)
     let CreatedExec { id } = parse_json(created).await?;
     let path = format!("{}/exec/{}", docker.prefix, url_encoded(&id, false));
 
-    // Podman takes the size as `h` and `w`.
+    // Start it, and attach to its streams. Podman takes the size as `h` and `w`.
     let [h, w] = size.unwrap_or_default();
     let options =
         json!({"Detach": false, "Tty": has_terminal, "ConsoleSize": size, "h": h, "w": w});
@@ -111,6 +113,7 @@ pub(super) async fn start(site: &EngineSite, id: &str, request: &ConsoleRequest)
         Request::post(format!("{path}/start")).header(CONNECTION, "Upgrade").header(UPGRADE, "tcp");
     let (stream, input) =
         tokio::io::split(docker.client.upgrade(start, &options.to_string()).await?);
+
     let instance = ExecInstance { site: site.clone(), path };
     let watched = instance.clone();
     let output = ExecOutput {
@@ -208,12 +211,8 @@ impl Attachment for DockerExec {
     }
 
     async fn wait(&self) -> Result<Option<u8>, GuestError> {
-        let state = timeout(
-            EXIT_TIMEOUT,
-            self.instance.poll_until(|state| !state.running && state.exit_code.is_some()),
-        )
-        .await;
-        let state = state.map_err(|_| {
+        let exit = self.instance.poll_until(|state| !state.running && state.exit_code.is_some());
+        let state = timeout(EXIT_TIMEOUT, exit).await.map_err(|_| {
             GuestError::failed("the engine did not report the command's exit code")
         })??;
         // Docker prints the cause to the command's stdout, which may go to a file. Podman resets the PID
@@ -228,11 +227,8 @@ impl Attachment for DockerExec {
 
     /// Both engines let a command run on when its client disconnects, and have no call to end it.
     async fn hang_up(&self) {
-        let Ok(Ok(state)) =
-            timeout(START_TIMEOUT, self.instance.poll_until(|state| state.pid > 0)).await
-        else {
-            return;
-        };
+        let start = self.instance.poll_until(|state| state.pid > 0);
+        let Ok(Ok(state)) = timeout(START_TIMEOUT, start).await else { return };
         // A user's engine can name any PID, so it is signalled with that user's permissions. Root's
         // engine means another process if it runs in another PID namespace.
         let user = self.instance.site.source.user.map(Uid::from_raw);

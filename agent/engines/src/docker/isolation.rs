@@ -38,22 +38,22 @@ pub(super) async fn host_access(
 }
 
 impl Docker {
-    async fn inspect(&mut self, id: &str) -> Result<Value, EngineError> {
-        self.get_json(&format!("/containers/{}/json", url_encoded(id, false))).await
-    }
-
+    /// Checks a container, and transitively each one with which it shares a namespace.
     async fn check_group(&mut self, id: &str, container: &Value) -> Result<(), HostAccess> {
         let mut checked = vec![id.to_owned()];
         let mut pending = self.check_one(id, container).await?;
-        pending.extend(
-            self.containers_in_pid_namespace(container).await.map_err(|_| HostAccess::Unknown)?,
-        );
+        let neighbours = self.containers_in_pid_namespace(container).await;
+        pending.extend(neighbours.map_err(|_| HostAccess::Unknown)?);
         while let Some(id) = pending.pop() {
-            if !checked.contains(&id) {
-                let other = self.inspect(&id).await.ok().filter(|_| checked.len() < CONTAINERS_MAX);
-                pending.extend(self.check_one(&id, &other.ok_or(HostAccess::Unknown)?).await?);
-                checked.push(id);
+            if checked.contains(&id) {
+                continue;
             }
+            let container = self.inspect(&id).await.map_err(|_| HostAccess::Unknown)?;
+            if checked.len() >= CONTAINERS_MAX {
+                return Err(HostAccess::Unknown);
+            }
+            pending.extend(self.check_one(&id, &container).await?);
+            checked.push(id);
         }
         Ok(())
     }
@@ -90,19 +90,21 @@ impl Docker {
         &mut self,
         container: &Value,
     ) -> Result<Vec<String>, EngineError> {
-        let [pids, mounts] = ["pid", "mnt"].map(|name| namespace(&init_of(container), name));
+        let [pid_namespace, mount_namespace] =
+            ["pid", "mnt"].map(|name| namespace(&init_of(container), name));
         // Inspecting every container is slow, so first look for a process that could belong to one.
         let mut processes =
             fs::read_dir("/proc").map_err(EngineError::failed)?.flatten().map(|entry| entry.path());
         let mut found = Vec::new();
-        if pids.is_some()
+        if pid_namespace.is_some()
             && processes.any(|process| {
-                namespace(&process, "pid") == pids
-                    && namespace(&process, "mnt").is_some_and(|other| Some(other) != mounts)
+                namespace(&process, "pid") == pid_namespace
+                    && namespace(&process, "mnt")
+                        .is_some_and(|mounts| Some(mounts) != mount_namespace)
             })
         {
             for ContainerSummary { id, .. } in self.get_json::<Vec<_>>("/containers/json").await? {
-                if namespace(&init_of(&self.inspect(&id).await?), "pid") == pids {
+                if namespace(&init_of(&self.inspect(&id).await?), "pid") == pid_namespace {
                     found.push(id);
                 }
             }

@@ -93,9 +93,8 @@ impl ContainerLog<'_> {
             self.docker.client.get_part(&path, BodyPart::Start, BODY_BYTES_MAX).await?;
         let mut body = success_body(response)?;
         if dropped > 0 {
-            body.truncate(
-                body.iter().rposition(|byte| *byte == b'\n').map_or(body.len(), |at| at + 1),
-            );
+            let last_newline = body.iter().rposition(|byte| *byte == b'\n');
+            body.truncate(last_newline.map_or(body.len(), |at| at + 1));
         }
         Ok((body, dropped > 0))
     }

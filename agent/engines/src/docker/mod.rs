@@ -9,6 +9,7 @@ mod read_ahead;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -68,13 +69,20 @@ pub(super) struct Docker {
     prefix: String,
     /// Whether the engine is Podman, which can also be behind Docker's socket.
     is_podman: bool,
-    /// Cached results of `inspect` by container id, each with the container's state when it was
-    /// inspected.
-    inspections: BTreeMap<String, (String, ContainerDetails)>,
+    /// The cached results of `inspect`, by container id.
+    inspections: BTreeMap<String, Inspection>,
     /// Whether the listing must be repeated, because it ran out of time or an inspection failed.
     needs_relist: bool,
     /// The ids of containers that had an event, and the task that reads them.
     events: Option<(mpsc::Receiver<String>, AbortOnDropHandle<()>)>,
+}
+
+struct Inspection {
+    /// The container's state in the listing that has led to the inspection.
+    listed_state: String,
+    /// Empty if the inspection has failed.
+    details: ContainerDetails,
+    failed_at: Option<Instant>,
 }
 
 #[derive(Deserialize)]
@@ -110,9 +118,6 @@ struct ContainerDetails {
     state: ContainerState,
     config: ContainerConfig,
     host_config: HostConfig,
-    /// When the inspection failed, if it did.
-    #[serde(skip)]
-    failed: Option<Instant>,
 }
 
 #[derive(Default, Deserialize)]
@@ -145,16 +150,33 @@ struct DockerRestartPolicy {
     name: String,
 }
 
+impl ContainerDetails {
+    /// Adds what a listing lacks to a guest whose state the engine calls `word`.
+    fn apply_to(&self, guest: &mut Guest, word: &str) {
+        let Self { state, host_config, .. } = self;
+        let is_off = guest.state.is_off();
+        guest.since_ms = parse_time_ms(if is_off { &state.finished_at } else { &state.started_at });
+        guest.pid = Some(state.pid).filter(|pid| *pid != 0 && !is_off);
+        guest.is_transient = host_config.auto_remove;
+        if let ("exited" | "stopped", Some(code)) = (word, state.exit_code) {
+            guest.word = format!("{word} ({code})");
+        }
+        if let Some(policy) = &host_config.restart_policy
+            && !["", "no"].contains(&policy.name.as_str())
+        {
+            guest.manager.get_or_insert_with(|| Manager::new(ManagerKind::Autostart, &policy.name));
+        }
+    }
+}
+
 impl Docker {
     pub(super) fn new(site: &EngineSite) -> Self {
-        let client = EngineHttpClient::new(site);
-        let inspected = BTreeMap::new();
         Self {
             site: site.clone(),
-            client,
+            client: EngineHttpClient::new(site),
             prefix: String::new(),
             is_podman: false,
-            inspections: inspected,
+            inspections: BTreeMap::new(),
             needs_relist: false,
             events: None,
         }
@@ -174,116 +196,121 @@ impl Docker {
         parse_json(success_body(response)?).await
     }
 
-    async fn inspect_container(&mut self, id: &str) -> Result<ContainerDetails, EngineError> {
+    async fn inspect<T: DeserializeOwned + Send + 'static>(
+        &mut self,
+        id: &str,
+    ) -> Result<T, EngineError> {
         self.get_json(&format!("/containers/{}/json", url_encoded(id, false))).await
+    }
+
+    /// Inspects the listed containers that have no current inspection, within [`INSPECT_TIMEOUT`].
+    async fn update_inspections(&mut self, containers: &[ContainerSummary]) {
+        let states: BTreeSet<_> = containers
+            .iter()
+            .map(|container| (&*container.id, container.state.as_deref().unwrap_or_default()))
+            .collect();
+        self.inspections.retain(|id, Inspection { listed_state, failed_at, .. }| {
+            states.contains(&(id, listed_state))
+                && failed_at.is_none_or(|at| at.elapsed() < INSPECT_RETRY_DELAY)
+        });
+
+        let begun = Instant::now();
+        self.needs_relist = false;
+        for (id, state) in states {
+            if self.inspections.contains_key(id) {
+                continue;
+            }
+            if self.events.is_some() && begun.elapsed() >= INSPECT_TIMEOUT {
+                self.needs_relist = true;
+                break;
+            }
+            let (details, failed_at) = match timeout(INSPECT_TIMEOUT, self.inspect(id)).await {
+                Ok(Ok(details)) => (details, None),
+                _ => (ContainerDetails::default(), Some(Instant::now())),
+            };
+            // List again if the inspection failed, because the container could have just died
+            // without the listing showing it.
+            self.needs_relist |= failed_at.is_some();
+            let inspection = Inspection { listed_state: state.to_owned(), details, failed_at };
+            self.inspections.insert(id.to_owned(), inspection);
+        }
     }
 
     /// Returns the pid of a container's init process: 0 if it is stopped, `None` if there is no
     /// such container.
     async fn pid_of(&mut self, name: &str) -> Result<Option<u32>, EngineError> {
         let path = format!("{}/containers/{}/json", self.prefix, url_encoded(name, false));
-        match self.client.request(Method::GET, &path, "").await? {
-            response if response.status() == StatusCode::NOT_FOUND => Ok(None),
-            response => {
-                Ok(Some(parse_json::<ContainerDetails>(success_body(response)?).await?.state.pid))
-            }
+        let response = self.client.request(Method::GET, &path, "").await?;
+        if response.status() == StatusCode::NOT_FOUND {
+            return Ok(None);
         }
+        let details: ContainerDetails = parse_json(success_body(response)?).await?;
+        Ok(Some(details.state.pid))
     }
 
     fn to_guest(&self, listed: ContainerSummary) -> Guest {
-        let ContainerSummary { id, names, image, state, labels, network_settings } = listed;
+        let ContainerSummary { id, names, image, state, labels, mut network_settings } = listed;
+        let details = self.inspections.get(&id).map(|inspection| &inspection.details);
         // A linked container has extra names, prefixed with the other container's name.
         let names = names.iter().flatten().map(|name| name.trim_start_matches('/'));
         let name = names.min_by_key(|name| name.contains('/')).unwrap_or(&id);
-        let name = self
-            .site
-            .owner
-            .as_ref()
-            .map_or_else(|| name.to_owned(), |user| format!("{name}@{user}"));
+        let name = match &self.site.owner {
+            Some(user) => format!("{name}@{user}"),
+            None => name.to_owned(),
+        };
+
         // Prefer the inspected state, which is newer than the listed one. dockerd sends the `die`
         // event before its list shows the exit, and no further event follows.
-        let later =
-            self.inspections.get(&id).and_then(|(_, inspection)| inspection.state.status.clone());
-        let runs = |word: &str| !parse_container_state(word).is_off();
-        let (word, network_settings) = match (state.unwrap_or_default(), later) {
-            (listed, Some(inspected)) if runs(&listed) && !runs(&inspected) => (inspected, None),
-            (listed, _) => (listed, network_settings),
-        };
-        let mut guest = Guest::new(
-            self.site.source.engine,
-            &id,
-            &name,
-            Kind::Container,
-            parse_container_state(&word),
-            &word,
-        );
+        let mut word = state.unwrap_or_default();
+        if let Some(inspected) = details.and_then(|details| details.state.status.as_ref())
+            && !parse_container_state(&word).is_off()
+            && parse_container_state(inspected).is_off()
+        {
+            word.clone_from(inspected);
+            network_settings = None;
+        }
+
+        let state = parse_container_state(&word);
+        let mut guest =
+            Guest::new(self.site.source.engine, &id, &name, Kind::Container, state, &word);
         guest.image = image;
         guest.manager = MANAGERS.into_iter().find_map(|(label, kind)| {
             Some(Manager::new(kind, labels.as_ref()?.get(label).filter(|name| !name.is_empty())?))
         });
-        let endpoints = network_settings
-            .and_then(|settings| settings.networks)
-            .unwrap_or_default()
-            .into_values();
-        for Endpoint { ipv4, ipv6, mac } in endpoints.flatten() {
-            guest.addresses.extend(
-                [ipv4, ipv6]
-                    .iter()
-                    .flatten()
-                    .filter_map(|address| address.parse::<std::net::IpAddr>().ok()),
-            );
+        let networks = network_settings.and_then(|settings| settings.networks).unwrap_or_default();
+        for Endpoint { ipv4, ipv6, mac } in networks.into_values().flatten() {
+            for address in [ipv4, ipv6].into_iter().flatten() {
+                guest.addresses.extend(address.parse::<IpAddr>());
+            }
             guest.macs.extend(mac);
         }
-        let Some((_, ContainerDetails { state, host_config, .. })) = self.inspections.get(&id)
-        else {
-            return guest;
-        };
-        let is_off = guest.state.is_off();
-        guest.since_ms = parse_time_ms(if is_off { &state.finished_at } else { &state.started_at });
-        guest.pid = Some(state.pid).filter(|pid| *pid != 0 && !is_off);
-        guest.is_transient = host_config.auto_remove;
-        if let ("exited" | "stopped", Some(code)) = (word.as_str(), state.exit_code) {
-            guest.word = format!("{word} ({code})");
+        if let Some(details) = details {
+            details.apply_to(&mut guest, &word);
         }
-        let policy = host_config
-            .restart_policy
-            .as_ref()
-            .filter(|policy| !["", "no"].contains(&policy.name.as_str()));
-        guest.manager = guest
-            .manager
-            .or(policy.map(|policy| Manager::new(ManagerKind::Autostart, &policy.name)));
         guest
     }
 }
 
 impl Driver for Docker {
     async fn connect(&mut self) -> Result<(), EngineError> {
-        let response =
-            self.client.request(Method::GET, "/_ping", "").await.map_err(|error| {
-                match (error.health, self.site.source.engine) {
-                    (Health::Absent, Engine::Podman) if !self.site.is_configured => {
-                        EngineError::new(
-                            Health::Absent,
-                            format!("{error}: `systemctl enable --now podman.socket`"),
-                        )
-                    }
-                    _ => error,
-                }
-            })?;
-        self.is_podman = self.site.source.engine == Engine::Podman
-            || response.headers().contains_key("libpod-api-version");
-        let version = response
-            .headers()
-            .get("api-version")
-            .and_then(|header| header.to_str().ok()?.split_once('.'));
-        let version =
-            version.and_then(|(major, minor)| Some((major.parse().ok()?, minor.parse().ok()?)));
-        let negotiated = version.map(|theirs| VERSION.min(theirs));
-        self.prefix =
-            negotiated.map(|(major, minor)| format!("/v{major}.{minor}")).unwrap_or_default();
+        let is_podman_socket = self.site.source.engine == Engine::Podman;
+        let response = match self.client.request(Method::GET, "/_ping", "").await {
+            Err(error)
+                if error.health == Health::Absent
+                    && is_podman_socket
+                    && !self.site.is_configured =>
+            {
+                let why = format!("{error}: `systemctl enable --now podman.socket`");
+                return Err(EngineError::new(Health::Absent, why));
+            }
+            result => result?,
+        };
+        self.is_podman = is_podman_socket || response.headers().contains_key("libpod-api-version");
+        self.prefix = negotiate_prefix(&response).unwrap_or_default();
         // Events may have been missed. Keep only inspections of containers whose process still
         // runs.
-        self.inspections.retain(|_, (_, inspected)| processes::process_exists(inspected.state.pid));
+        self.inspections
+            .retain(|_, inspection| processes::process_exists(inspection.details.state.pid));
         success_body(response).map(drop)
     }
 
@@ -318,38 +345,10 @@ impl Driver for Docker {
         while let Some(id) = self.events.as_mut().and_then(|(ids, _)| ids.try_recv().ok()) {
             self.inspections.remove(&id);
         }
-        let mut all: Vec<ContainerSummary> = self.get_json("/containers/json?all=1").await?;
-        all.truncate(GUESTS_MAX + 1);
-        let states: BTreeSet<_> = all
-            .iter()
-            .map(|container| (&*container.id, container.state.as_deref().unwrap_or_default()))
-            .collect();
-        self.inspections.retain(|id, (state, inspected)| {
-            states.contains(&(id, state))
-                && inspected.failed.is_none_or(|at| at.elapsed() < INSPECT_RETRY_DELAY)
-        });
-        let begun = Instant::now();
-        self.needs_relist = false;
-        for (id, state) in states {
-            if self.inspections.contains_key(id) {
-                continue;
-            }
-            if self.events.is_some() && begun.elapsed() >= INSPECT_TIMEOUT {
-                self.needs_relist = true;
-                break;
-            }
-            let inspected = timeout(INSPECT_TIMEOUT, self.inspect_container(id))
-                .await
-                .ok()
-                .and_then(Result::ok);
-            // List again if the inspection failed, because the container could have just died
-            // without the listing showing it.
-            self.needs_relist |= inspected.is_none();
-            let failed =
-                ContainerDetails { failed: Some(Instant::now()), ..ContainerDetails::default() };
-            self.inspections.insert(id.to_owned(), (state.to_owned(), inspected.unwrap_or(failed)));
-        }
-        Ok(all.into_iter().map(|listed| self.to_guest(listed)).collect())
+        let mut containers: Vec<ContainerSummary> = self.get_json("/containers/json?all=1").await?;
+        containers.truncate(GUESTS_MAX + 1);
+        self.update_inspections(&containers).await;
+        Ok(containers.into_iter().map(|listed| self.to_guest(listed)).collect())
     }
 
     async fn wait_for_change(&mut self) -> bool {
@@ -367,6 +366,13 @@ impl Driver for Docker {
         self.events = None;
         self.client.close();
     }
+}
+
+/// Returns the path prefix of the newest API version that both sides support.
+fn negotiate_prefix(ping: &Response<Bytes>) -> Option<String> {
+    let (major, minor) = ping.headers().get("api-version")?.to_str().ok()?.split_once('.')?;
+    let (major, minor) = VERSION.min((major.parse().ok()?, minor.parse().ok()?));
+    Some(format!("/v{major}.{minor}"))
 }
 
 /// Sends the container id of each relevant event. An event may span several frames.
@@ -397,9 +403,9 @@ async fn read_events(mut body: Incoming, ids: mpsc::Sender<String>) {
             }
             let Event { r#type, action, actor } =
                 serde_json::from_slice(&take(&mut line)).unwrap_or_default();
-            let is_news = !["image", "volume"].contains(&r#type.as_str())
-                && !IGNORED_ACTIONS.iter().any(|quiet| action.starts_with(quiet));
-            if is_news && ids.send(actor.id.chars().take(128).collect()).await.is_err() {
+            let is_relevant = !["image", "volume"].contains(&r#type.as_str())
+                && !IGNORED_ACTIONS.iter().any(|ignored| action.starts_with(ignored));
+            if is_relevant && ids.send(actor.id.chars().take(128).collect()).await.is_err() {
                 return;
             }
         }

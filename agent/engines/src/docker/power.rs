@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hyper::{Method, StatusCode};
 use peerage_api::text::url_encoded;
-use peerage_inventory::{Action, DEADLINE_MAX, Health, PowerOrder, PowerOutcome};
+use peerage_inventory::{Action, DEADLINE_MAX, PowerOrder, PowerOutcome};
 use tokio::time::{Instant, timeout};
 
 use super::{ContainerDetails, Docker, success_body};
@@ -60,35 +60,38 @@ async fn act_through_unit(
     if pid.is_some() || order.id != order.name {
         return Ok(None);
     }
-    match systemd::is_unit_loaded(source, unit).await? {
-        true => Err(EngineError::failed(format!(
-            "the container no longer exists, and {unit} does not mention it: if that unit creates \
-             it, run `systemctl start {unit}`"
-        ))),
-        false => Ok(Some(PowerOutcome::NoUnit)),
+    if !systemd::is_unit_loaded(source, unit).await? {
+        return Ok(Some(PowerOutcome::NoUnit));
     }
+    Err(EngineError::failed(format!(
+        "the container no longer exists, and {unit} does not mention it: if that unit creates it, \
+         run `systemctl start {unit}`"
+    )))
 }
 
 async fn act_through_api(
     docker: &mut Docker,
     order: &PowerOrder,
 ) -> Result<PowerOutcome, EngineError> {
-    let ends = matches!(order.action, Action::Stop | Action::Restart);
-    let ContainerDetails { config, host_config, .. } = match ends {
-        true => within(order, order.deadline(), docker.inspect_container(&order.id)).await?,
+    let stops = matches!(order.action, Action::Stop | Action::Restart);
+    let ContainerDetails { config, host_config, .. } = match stops {
+        true => within(order, order.deadline(), docker.inspect(&order.id)).await?,
         false => ContainerDetails::default(),
     };
+    // `seconds` is when the engine kills the container, and `wait` how long its response may take.
     let (seconds, wait) = match (order.timeout_s, config.stop_timeout.map(u64::try_from)) {
-        _ if !ends => (None, order.deadline()),
+        _ if !stops => (None, order.deadline()),
         (Some(seconds), _) => (Some(seconds), order.deadline()),
-        (_, Some(Ok(own))) => {
-            (Some(own), Duration::from_secs(own).clamp(order.deadline(), DEADLINE_MAX))
-        }
+        (_, Some(Ok(own_seconds))) => (
+            Some(own_seconds),
+            Duration::from_secs(own_seconds).clamp(order.deadline(), DEADLINE_MAX),
+        ),
         (_, Some(Err(_))) => (None, DEADLINE_MAX),
         // Without an explicit timeout, Podman kills a container immediately on restart.
         (_, None) if docker.is_podman => (Some(STOP_SECONDS), order.deadline()),
         (_, None) => (None, DEFAULT_STOP_WAIT),
     };
+
     let verb = if order.action == Action::Resume { "unpause" } else { order.action.as_str() };
     let query = seconds.map(|seconds| format!("?t={seconds}")).unwrap_or_default();
     let path =
@@ -114,7 +117,5 @@ async fn within<T>(
     if !order.uses_timeout_of_guest() {
         return call.await;
     }
-    timeout(limit + order.grace_period(), call).await.map_err(|_| {
-        EngineError::new(Health::Hung, format!("it does not answer within {} s", limit.as_secs()))
-    })?
+    timeout(limit + order.grace_period(), call).await.map_err(|_| EngineError::timed_out(limit))?
 }

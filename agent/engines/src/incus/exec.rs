@@ -69,12 +69,12 @@ pub(super) async fn start(site: &EngineSite, id: &str, request: &ConsoleRequest)
         let secret =
             url_encoded(created["metadata"]["fds"][name].as_str().unwrap_or_default(), false);
         let mut request = Request::get(format!("{path}/websocket?secret={secret}"));
-        request
-            .headers_mut()
-            .into_iter()
-            .for_each(|headers| headers.extend(handshake::request_headers()));
+        if let Some(headers) = request.headers_mut() {
+            headers.extend(handshake::request_headers());
+        }
         incus.client.upgrade(request, "")
     };
+
     let (control, pings) = to_websocket(connect("control").await?).await.split();
     let mut ping_readers = vec![read_pings(pings)];
     let (input, from_input) = to_websocket(connect("0").await?).await.split();
@@ -116,16 +116,8 @@ fn data_of(
     let messages = messages.take_while(|received| {
         ready(received.as_ref().is_ok_and(|message| !message.is_text() && !message.is_close()))
     });
-    messages
-        .filter_map(move |received| {
-            ready(
-                received
-                    .ok()
-                    .filter(Message::is_binary)
-                    .map(|message| (channel, message.into_data())),
-            )
-        })
-        .boxed()
+    let binary = messages.filter_map(|received| ready(received.ok().filter(Message::is_binary)));
+    binary.map(move |message| (channel, message.into_data())).boxed()
 }
 
 impl IncusExec {
@@ -137,14 +129,10 @@ impl IncusExec {
         let operation = operation.await.map_err(GuestError::failed)??;
         let error =
             operation["err"].as_str().filter(|error| !error.is_empty()).map(EngineError::failed);
-        let Some(code) =
-            operation["metadata"]["return"].as_u64().and_then(|code| u8::try_from(code).ok())
-        else {
-            return Err(error
-                .unwrap_or_else(|| {
-                    EngineError::failed("the engine did not report the command's exit code")
-                })
-                .into());
+        let code = operation["metadata"]["return"].as_u64();
+        let Some(Ok(code)) = code.map(u8::try_from) else {
+            let unknown = EngineError::failed("the engine did not report the command's exit code");
+            return Err(error.unwrap_or(unknown).into());
         };
         let _ = self.exit_code.set(code);
         Ok(error)

@@ -6,7 +6,6 @@ use peerage_guest::EngineMigration;
 use peerage_guest::vm::{CheckKind, MigrationChecks};
 use peerage_inventory::Kind;
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 use serde_json::json;
 
 use super::{Incus, Instance, Server, instance_path};
@@ -41,6 +40,7 @@ pub(super) async fn migrate(
     if members.iter().any(|member| member.server_name == target && member.status != "Online") {
         return Ok(CheckKind::State.failed(format!("Incus does not see {name} as online")).into());
     }
+
     let instance: Instance = incus.get_metadata(&instance_path(id, "")).await?;
     let is_stateful = instance.is_enabled("migration.stateful");
     if migration.is_running && migration.guest.kind == Kind::Container {
@@ -52,30 +52,27 @@ pub(super) async fn migrate(
             "Incus moves a running VM only with migration.stateful=true: set that, or stop the VM";
         return Ok(CheckKind::State.failed(why).for_any_target().into());
     }
-    let mut checks = MigrationChecks::from(
-        CheckKind::State
-            .ok(format!("{name} is in the guest's Incus cluster, which makes the other checks")),
-    );
+
+    let message = format!("{name} is in the guest's Incus cluster, which makes the other checks");
+    let mut checks = MigrationChecks::from(CheckKind::State.ok(message));
     if migration.bwlimit.is_some() {
-        checks
-            .checks
-            .push(CheckKind::Connection.warning("Incus has no bandwidth limit for a migration"));
+        let message = "Incus has no bandwidth limit for a migration";
+        checks.checks.push(CheckKind::Connection.warning(message));
     }
     if migration.is_dry_run {
         return Ok(checks);
     }
+
     let mut body = json!({"name": instance.name, "migration": true, "live": migration.is_running});
     if let Some(pool) = &migration.storage {
         body["pool"] = json!(pool);
     }
     let path = format!("{}&target={}", instance_path(id, ""), url_encoded(target, false));
-    let begun = incus.request::<IgnoredAny>(Method::POST, &path, &body.to_string()).await?;
-    incus.wait_for_operation(&begun).await?;
+    incus.run_operation(Method::POST, &path, &body).await?;
     let moved: Instance = incus.get_metadata(&instance_path(id, "")).await?;
-    match moved.location.as_deref() == Some(target) {
-        true => Ok(checks),
-        false => Err(EngineError::failed(format!(
-            "the guest has not arrived on {target}: see the log of Incus"
-        ))),
+    if moved.location.as_deref() != Some(target) {
+        let why = format!("the guest has not arrived on {target}: see the log of Incus");
+        return Err(EngineError::failed(why));
     }
+    Ok(checks)
 }

@@ -1,6 +1,7 @@
 //! The operations on Incus and LXD instances.
 
 use async_trait::async_trait;
+use hyper::Method;
 use peerage_guest::console::ConsoleRequest;
 use peerage_guest::host_access::HostAccess;
 use peerage_guest::host_access::incus::check_instance;
@@ -8,12 +9,12 @@ use peerage_guest::vm::MigrationChecks;
 use peerage_guest::vm::container::MOUNT_PREFIX;
 use peerage_guest::vm::snapshot::SnapshotList;
 use peerage_guest::{EngineMigration, EngineSnapshot, GuestError, GuestRef};
-use peerage_inventory::{PowerOrder, PowerOutcome, is_container_uuid};
+use peerage_inventory::{Action, PowerOrder, PowerOutcome, is_container_uuid};
 use peerage_monitor_proto::logs::{GuestLogQuery, LogPage};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{
-    Incus, apply_power_action, exec, instance_path, migration, read_console_log, snapshots,
+    Incus, exec, instance_path, migration, pool_mount, read_console_log, snapshots, state_path,
 };
 use crate::discovery::EngineSite;
 use crate::driver::EngineError;
@@ -25,7 +26,20 @@ pub(crate) struct IncusEngine<'s>(pub(crate) &'s EngineSite);
 #[async_trait]
 impl GuestEngine for IncusEngine<'_> {
     async fn power(&self, order: &PowerOrder) -> Result<PowerOutcome, EngineError> {
-        apply_power_action(self.0, order).await
+        let action = match order.action {
+            Action::Kill => "stop",
+            Action::Pause => "freeze",
+            Action::Resume => "unfreeze",
+            action => action.as_str(),
+        };
+        let force = order.action == Action::Kill;
+        let body = json!({"action": action, "force": force, "timeout": order.deadline().as_secs()});
+        let mut incus = Incus::new(self.0);
+        if order.action == Action::Start && is_container_uuid(&order.id) {
+            pool_mount::check_pool(&mut incus, &order.id).await?;
+        }
+        incus.run_operation(Method::PUT, &state_path(&order.id), &body).await?;
+        Ok(PowerOutcome::Done)
     }
 
     async fn read_log(&self, query: &GuestLogQuery) -> Result<LogPage, EngineError> {

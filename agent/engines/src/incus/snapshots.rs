@@ -4,7 +4,6 @@ use hyper::Method;
 use peerage_api::text::url_encoded;
 use peerage_guest::vm::snapshot::{Snapshot, SnapshotChange, SnapshotList};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 use serde_json::json;
 
 use super::{Incus, Instance, instance_path};
@@ -24,8 +23,8 @@ pub(super) async fn list(site: &EngineSite, id: &str) -> Result<SnapshotList, En
     let mut incus = Incus::new(site);
     let instance: Instance = incus.get_metadata(&instance_path(id, "")).await?;
     let path = instance_path(id, "/snapshots") + "&recursion=1";
-    let all = incus.request::<Vec<InstanceSnapshot>>(Method::GET, &path, "").await?.metadata;
-    let snapshots = all.into_iter().flatten().map(|snapshot| Snapshot {
+    let listed = incus.request::<Vec<InstanceSnapshot>>(Method::GET, &path, "").await?.metadata;
+    let snapshots = listed.into_iter().flatten().map(|snapshot| Snapshot {
         time_ms: parse_time_ms(&snapshot.created_at).unwrap_or_default(),
         name: snapshot.name,
         description: snapshot.description,
@@ -60,8 +59,5 @@ pub(super) async fn change(
             (Method::DELETE, format!("/snapshots/{}", url_encoded(name, false)), json!({}))
         }
     };
-    let mut incus = Incus::new(site);
-    let begun =
-        incus.request::<IgnoredAny>(method, &instance_path(id, &suffix), &body.to_string()).await?;
-    incus.wait_for_operation(&begun).await
+    Incus::new(site).run_operation(method, &instance_path(id, &suffix), &body).await
 }

@@ -3,7 +3,8 @@
 use peerage_guest::vm::VmId;
 
 use super::{
-    CLOSE, CREATE, Domain, GET_XML, INACTIVE, SHUTDOWN, SUSPEND, list_domains, open_connection,
+    Access, CLOSE, CREATE, Domain, GET_XML, INACTIVE, SHUTDOWN, SUSPEND, list_domains,
+    open_connection,
 };
 use crate::discovery::EngineSite;
 use crate::driver::EngineError;
@@ -87,12 +88,12 @@ impl LibvirtAdmin {
     /// Connects to the QEMU driver.
     pub async fn connect(site: &EngineSite) -> Result<Self> {
         let place = site.place.to_string_lossy();
-        open_connection(place.trim_end_matches("-ro").as_ref(), false).await.map(Self)
+        open_connection(place.trim_end_matches("-ro").as_ref(), Access::ReadWrite).await.map(Self)
     }
 
     /// Closes the connection, as libvirt logs an error otherwise.
     pub async fn close(&mut self) -> Result<()> {
-        self.call(CLOSE, XdrWriter::default()).await.map(drop)
+        self.execute(CLOSE, XdrWriter::default()).await
     }
 
     /// Returns the XML of the host's capabilities.
@@ -102,20 +103,12 @@ impl LibvirtAdmin {
 
     /// Returns the XML of what a q35 machine of this domain type can have.
     pub async fn domain_capabilities(&mut self, kind: &str) -> Result<String> {
-        let no_emulator = XdrWriter::default().put_u32(0);
-        let arguments = ["x86_64", "q35", kind]
-            .into_iter()
-            .fold(no_emulator, |to, argument| to.put_u32(1).put_string(argument));
-        self.call(GET_DOMAIN_CAPABILITIES, arguments.put_u32(0)).await?.read_string()
+        self.call(GET_DOMAIN_CAPABILITIES, q35_machine(kind).put_u32(0)).await?.read_string()
     }
 
     /// Returns a `<cpu>` with all of its features listed, as a domain of this type would get it.
     pub async fn expand_cpu(&mut self, kind: &str, cpu_xml: &str) -> Result<String> {
-        let no_emulator = XdrWriter::default().put_u32(0);
-        let machine = ["x86_64", "q35", kind]
-            .into_iter()
-            .fold(no_emulator, |to, argument| to.put_u32(1).put_string(argument));
-        let arguments = machine.put_u32(1).put_string(cpu_xml).put_u32(EXPAND_FEATURES);
+        let arguments = q35_machine(kind).put_u32(1).put_string(cpu_xml).put_u32(EXPAND_FEATURES);
         self.call(BASELINE_HYPERVISOR_CPU, arguments).await?.read_string()
     }
 
@@ -155,80 +148,78 @@ impl LibvirtAdmin {
 
     /// Creates or replaces a definition.
     pub async fn define(&mut self, xml: &str) -> Result<()> {
-        self.call(DEFINE, XdrWriter::default().put_string(xml).put_u32(0)).await.map(drop)
+        self.execute(DEFINE, XdrWriter::default().put_string(xml).put_u32(0)).await
     }
 
     /// Removes a definition, with everything of it but its disks and its UEFI variables.
     pub async fn undefine(&mut self, id: &VmId) -> Result<()> {
-        self.call(UNDEFINE, domain(id).put_u32(UNDEFINE_ALL)).await.map(drop)
+        self.execute(UNDEFINE, domain(id).put_u32(UNDEFINE_ALL)).await
     }
 
     /// Sets whether a domain starts at boot.
     pub async fn set_autostart(&mut self, id: &VmId, is_on: bool) -> Result<()> {
-        self.call(SET_AUTOSTART, domain(id).put_u32(is_on.into())).await.map(drop)
+        self.execute(SET_AUTOSTART, domain(id).put_u32(is_on.into())).await
     }
 
     /// Starts a domain.
     pub async fn start(&mut self, id: &VmId) -> Result<()> {
-        self.call(CREATE, domain(id).put_u32(0)).await.map(drop)
+        self.execute(CREATE, domain(id).put_u32(0)).await
     }
 
     /// Asks a domain's guest to shut down, through its guest agent or else through ACPI.
     pub async fn request_shutdown(&mut self, id: &VmId) -> Result<()> {
-        self.call(SHUTDOWN, domain(id).put_u32(0)).await.map(drop)
+        self.execute(SHUTDOWN, domain(id).put_u32(0)).await
     }
 
     /// Pauses a running domain.
     pub async fn pause(&mut self, id: &VmId) -> Result<()> {
-        self.call(SUSPEND, domain(id)).await.map(drop)
+        self.execute(SUSPEND, domain(id)).await
     }
 
     /// Writes a domain's memory to a file and ends its QEMU. Its next start continues from there.
     pub async fn save(&mut self, id: &VmId) -> Result<()> {
-        self.call(MANAGED_SAVE, domain(id).put_u32(0)).await.map(drop)
+        self.execute(MANAGED_SAVE, domain(id).put_u32(0)).await
     }
 
     /// Renames a stopped domain.
     pub async fn rename(&mut self, id: &VmId, name: &str) -> Result<()> {
-        self.call(RENAME, domain(id).put_u32(1).put_string(name).put_u32(0)).await.map(drop)
+        self.execute(RENAME, domain(id).put_optional_string(Some(name)).put_u32(0)).await
     }
 
     /// Replaces the element of one namespace in the metadata of a running domain.
     pub async fn set_live_metadata(&mut self, id: &VmId, namespace: &str, xml: &str) -> Result<()> {
         let mut arguments = domain(id).put_u32(METADATA_ELEMENT);
         for text in [xml, "peerage", namespace] {
-            arguments = arguments.put_u32(1).put_string(text);
+            arguments = arguments.put_optional_string(Some(text));
         }
-        self.call(SET_METADATA, arguments.put_u32(AFFECT_LIVE)).await.map(drop)
+        self.execute(SET_METADATA, arguments.put_u32(AFFECT_LIVE)).await
     }
 
     /// Changes a device of a running domain.
     pub async fn update_device(&mut self, id: &VmId, xml: &str) -> Result<()> {
-        self.call(UPDATE_DEVICE, domain(id).put_string(xml).put_u32(UPDATE_LIVE_FORCED))
-            .await
-            .map(drop)
+        self.execute(UPDATE_DEVICE, domain(id).put_string(xml).put_u32(UPDATE_LIVE_FORCED)).await
     }
 
     /// Adds a device to a running domain, but not to its definition.
     pub async fn attach_device(&mut self, id: &VmId, xml: &str) -> Result<()> {
-        self.call(ATTACH_DEVICE, domain(id).put_string(xml).put_u32(AFFECT_LIVE)).await.map(drop)
+        self.execute(ATTACH_DEVICE, domain(id).put_string(xml).put_u32(AFFECT_LIVE)).await
     }
 
     /// Removes a device from a running domain.
     pub async fn detach_device(&mut self, id: &VmId, xml: &str) -> Result<()> {
-        self.call(DETACH_DEVICE, domain(id).put_string(xml).put_u32(AFFECT_LIVE)).await.map(drop)
+        self.execute(DETACH_DEVICE, domain(id).put_string(xml).put_u32(AFFECT_LIVE)).await
     }
 
     /// Sets the size of a running domain's disk. libvirt would also shrink it.
     pub async fn resize_disk(&mut self, id: &VmId, path: &str, bytes: u64) -> Result<()> {
-        let arguments = domain(id).put_string(path).put_opaque(&bytes.to_be_bytes());
-        self.call(BLOCK_RESIZE, arguments.put_u32(RESIZE_BYTES)).await.map(drop)
+        let arguments = domain(id).put_string(path).put_u64(bytes);
+        self.execute(BLOCK_RESIZE, arguments.put_u32(RESIZE_BYTES)).await
     }
 
     /// Sets the target of a running domain's balloon.
     pub async fn set_balloon(&mut self, id: &VmId, kibibytes: u64) -> Result<()> {
-        let arguments = domain(id).put_opaque(&kibibytes.to_be_bytes());
-        self.call(SET_MEMORY, arguments.put_u32(AFFECT_LIVE)).await.map(drop)
+        let arguments = domain(id).put_u64(kibibytes);
+        self.execute(SET_MEMORY, arguments.put_u32(AFFECT_LIVE)).await
     }
 
     async fn read_state(&mut self, id: &VmId) -> Result<DomainState> {
@@ -236,23 +227,28 @@ impl LibvirtAdmin {
         let mut found = self.call(LOOKUP_BY_UUID, uuid).await?;
         let _name = found.read_string()?;
         let _uuid = found.read_opaque(16)?;
-        let number = found.read_u32()?;
-        let with_flags = |flags| domain(id).put_u32(flags);
+        let is_active = found.read_u32()? != u32::MAX;
+
+        let xml = self.read_xml(id, INACTIVE | XML_SECURE).await?;
+        let mut live_xml = None;
+        let mut migratable_xml = None;
+        if is_active {
+            live_xml = Some(self.read_xml(id, 0).await?);
+            migratable_xml = Some(self.read_xml(id, XML_MIGRATABLE).await?);
+        }
         Ok(DomainState {
-            xml: self.call(GET_XML, with_flags(INACTIVE | XML_SECURE)).await?.read_string()?,
-            live_xml: match number {
-                u32::MAX => None,
-                _ => Some(self.call(GET_XML, with_flags(0)).await?.read_string()?),
-            },
-            migratable_xml: match number {
-                u32::MAX => None,
-                _ => Some(self.call(GET_XML, with_flags(XML_MIGRATABLE)).await?.read_string()?),
-            },
+            xml,
+            live_xml,
+            migratable_xml,
             autostart: self.call(GET_AUTOSTART, domain(id)).await?.read_u32()? != 0,
             is_persistent: self.call(IS_PERSISTENT, domain(id)).await?.read_u32()? != 0,
-            is_saved: self.call(HAS_MANAGED_SAVE, with_flags(0)).await?.read_u32()? != 0,
-            snapshots: self.call(COUNT_SNAPSHOTS, with_flags(0)).await?.read_u32()?,
+            is_saved: self.call(HAS_MANAGED_SAVE, domain(id).put_u32(0)).await?.read_u32()? != 0,
+            snapshots: self.call(COUNT_SNAPSHOTS, domain(id).put_u32(0)).await?.read_u32()?,
         })
+    }
+
+    async fn read_xml(&mut self, id: &VmId, flags: u32) -> Result<String> {
+        self.call(GET_XML, domain(id).put_u32(flags)).await?.read_string()
     }
 
     pub(super) fn is_domain_missing(&self) -> bool {
@@ -262,9 +258,20 @@ impl LibvirtAdmin {
     pub(super) async fn call(&mut self, procedure: u32, arguments: XdrWriter) -> Result<XdrReader> {
         self.0.call_procedure(procedure, arguments).await?
     }
+
+    /// Calls a procedure whose reply is not needed.
+    pub(super) async fn execute(&mut self, procedure: u32, arguments: XdrWriter) -> Result<()> {
+        self.call(procedure, arguments).await.map(drop)
+    }
 }
 
 /// libvirt finds a domain by its UUID, and uses the name only in messages.
 pub(super) fn domain(id: &VmId) -> XdrWriter {
     Domain { name: id.to_string(), uuid: id.to_bits().to_be_bytes().into(), number: 0 }.encode()
+}
+
+/// Encodes the emulator, the architecture, the machine type and the domain type `kind`.
+fn q35_machine(kind: &str) -> XdrWriter {
+    let values = [None, Some("x86_64"), Some("q35"), Some(kind)];
+    values.into_iter().fold(XdrWriter::default(), XdrWriter::put_optional_string)
 }

@@ -21,7 +21,7 @@ impl LibvirtAdmin {
     pub async fn begin_mirror(&mut self, id: &VmId, target: &str, xml: &str) -> Result<()> {
         let no_parameters = 0;
         let arguments = domain(id).put_string(target).put_string(xml).put_u32(no_parameters);
-        self.call(BLOCK_COPY, arguments.put_u32(REUSE_DESTINATION | TRANSIENT_JOB)).await.map(drop)
+        self.execute(BLOCK_COPY, arguments.put_u32(REUSE_DESTINATION | TRANSIENT_JOB)).await
     }
 
     /// Returns the bytes that a mirror has copied and has to copy, or `None` if it has ended.
@@ -37,11 +37,11 @@ impl LibvirtAdmin {
 
     /// Ends a mirror that is ready, and switches its disk to the destination. It waits for that.
     pub async fn pivot_mirror(&mut self, id: &VmId, target: &str) -> Result<()> {
-        self.call(ABORT_BLOCK_JOB, domain(id).put_string(target).put_u32(PIVOT)).await.map(drop)
+        self.execute(ABORT_BLOCK_JOB, domain(id).put_string(target).put_u32(PIVOT)).await
     }
 
     /// Ends a mirror, and leaves its disk where it is. It waits for that.
     pub async fn abort_mirror(&mut self, id: &VmId, target: &str) -> Result<()> {
-        self.call(ABORT_BLOCK_JOB, domain(id).put_string(target).put_u32(0)).await.map(drop)
+        self.execute(ABORT_BLOCK_JOB, domain(id).put_string(target).put_u32(0)).await
     }
 }

@@ -16,10 +16,10 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
-use super::{CLOSE, Domain, GET_XML, open_domain};
+use super::{Domain, GET_XML, close_connection, open_domain};
 use crate::discovery::EngineSite;
 use crate::engine::ConsoleResult;
-use crate::xdr::{LibvirtRpc, LibvirtStream, XdrWriter};
+use crate::xdr::{LibvirtRpc, LibvirtStream};
 
 /// Procedure numbers from libvirt's remote_protocol.x.
 const OPEN_CONSOLE: u32 = 201;
@@ -41,7 +41,7 @@ pub(super) async fn read_devices(
 ) -> Result<ConsoleDevices, GuestError> {
     let (mut rpc, domain) = open_domain(site, id).await?;
     let devices = devices_of(&mut rpc, &domain).await;
-    let _ = rpc.call_procedure(CLOSE, XdrWriter::default()).await;
+    close_connection(rpc).await;
     devices
 }
 
@@ -54,23 +54,17 @@ pub(super) async fn open(site: &EngineSite, id: &str, request: &ConsoleRequest) 
     let (mut rpc, domain) = open_domain(site, id).await?;
     let devices = devices_of(&mut rpc, &domain).await?;
     if request.console == ConsoleKind::Screen {
-        rpc.call_procedure(
-            OPEN_GRAPHICS_FD,
-            domain.encode().put_u32(devices.vnc?).put_u32(SKIP_AUTH),
-        )
-        .await??;
+        let arguments = domain.encode().put_u32(devices.vnc?).put_u32(SKIP_AUTH);
+        rpc.call_procedure(OPEN_GRAPHICS_FD, arguments).await??;
         let socket = std::os::unix::net::UnixStream::from(rpc.receive_descriptor().await?);
-        let _ = rpc.call_procedure(CLOSE, XdrWriter::default()).await;
+        close_connection(rpc).await;
         let socket = socket.set_nonblocking(true).and_then(|()| UnixStream::from_std(socket));
         let (output, input) = socket.map_err(GuestError::failed)?.into_split();
         return Ok(Box::new(Screen { input: Mutex::new(input), output: Mutex::new(output) }));
     }
     let alias = devices.serial?;
     for _ in 0..OPEN_ATTEMPTS_MAX {
-        let arguments = match &alias {
-            Some(alias) => domain.encode().put_u32(1).put_string(alias),
-            None => domain.encode().put_u32(0),
-        };
+        let arguments = domain.encode().put_optional_string(alias.as_deref());
         match rpc.call_procedure(OPEN_CONSOLE, arguments.put_u32(request.force.into())).await? {
             Ok(_) => return Ok(Box::new(SerialPort(rpc.into_stream(OPEN_CONSOLE)))),
             // The message is in the daemon's language, so only the code identifies the error.

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use super::{CLOSE, list_domains, open_connection};
+use super::{Access, close_connection, list_domains, open_connection};
 use crate::discovery::EngineSite;
 use crate::driver::EngineError;
-use crate::xdr::XdrWriter;
 
 /// The procedure's number in libvirt's remote_protocol.x.
 const GET_CONTROL_INFO: u32 = 229;
@@ -24,7 +23,7 @@ pub async fn find_unresponsive_domains(
     site: &EngineSite,
     duration: Duration,
 ) -> Result<Vec<String>, EngineError> {
-    let mut rpc = open_connection(&site.place, true).await?;
+    let mut rpc = open_connection(&site.place, Access::ReadOnly).await?;
     let mut uuids = Vec::new();
     for domain in list_domains(&mut rpc, ACTIVE).await? {
         let arguments = domain.encode().put_u32(0);
@@ -37,7 +36,6 @@ pub async fn find_unresponsive_domains(
             uuids.push(domain.uuid_string());
         }
     }
-    // Without this, libvirt logs an error. The result is complete either way.
-    let _ = rpc.call_procedure(CLOSE, XdrWriter::default()).await;
+    close_connection(rpc).await;
     Ok(uuids)
 }

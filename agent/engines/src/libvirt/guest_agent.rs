@@ -8,10 +8,12 @@ use std::time::Duration;
 use peerage_inventory::mac;
 use tokio::time::timeout;
 
-use super::{CLOSE, GET_XML, list_domains, open_connection, open_domain, parse_devices};
+use super::{
+    Access, GET_XML, close_connection, list_domains, open_connection, open_domain, parse_devices,
+};
 use crate::discovery::EngineSite;
 use crate::driver::EngineError;
-use crate::xdr::{XdrReader, XdrWriter};
+use crate::xdr::XdrReader;
 
 /// Procedure numbers from libvirt's remote_protocol.x.
 const INTERFACE_ADDRESSES: u32 = 353;
@@ -45,7 +47,7 @@ pub async fn domains_with_guest_agent(
     site: &EngineSite,
     ids: &BTreeSet<String>,
 ) -> Result<BTreeSet<String>, EngineError> {
-    let mut rpc = open_connection(&site.place, true).await?;
+    let mut rpc = open_connection(&site.place, Access::ReadOnly).await?;
 
     let mut with_agent = BTreeSet::new();
     for domain in list_domains(&mut rpc, 0).await? {
@@ -62,8 +64,7 @@ pub async fn domains_with_guest_agent(
         }
     }
 
-    // If this fails, dropping `rpc` still closes the socket.
-    let _ = rpc.call_procedure(CLOSE, XdrWriter::default()).await;
+    close_connection(rpc).await;
     Ok(with_agent)
 }
 
@@ -84,8 +85,7 @@ pub(super) async fn list_addresses(
     // Restore the default timeout even if the call has failed. Other clients of the guest agent
     // need longer, for example to freeze the file systems.
     let _ = rpc.call_procedure(SET_AGENT_TIMEOUT, timeout_arguments(NO_TIMEOUT)).await;
-    // If this fails, dropping `rpc` still closes the socket.
-    let _ = rpc.call_procedure(CLOSE, XdrWriter::default()).await;
+    close_connection(rpc).await;
 
     let reply = reply.map_err(|_| EngineError::failed("it does not answer"))?;
     let interfaces = reply??;

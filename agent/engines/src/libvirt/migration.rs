@@ -129,8 +129,7 @@ impl LibvirtAdmin {
     /// Begins a migration on its source, and returns the cookie for Prepare.
     pub async fn begin_migration(&mut self, parameters: &MigrationParameters) -> Result<String> {
         let arguments = parameters.encode(domain(&parameters.id), None);
-        let reply = self.call(BEGIN, arguments).await?;
-        read_cookie(reply)
+        read_cookie(self.call(BEGIN, arguments).await?)
     }
 
     /// Makes the checks of Begin, above all that a running domain has the hardware that `xml`
@@ -138,7 +137,7 @@ impl LibvirtAdmin {
     pub async fn check_migration(&mut self, id: &VmId, xml: &str) -> Result<()> {
         let parameter = domain(id).put_u32(1).put_string("destination_xml").put_u32(TYPE_STRING);
         let arguments = parameter.put_string(xml).put_u32(MIGRATE_LIVE | MIGRATE_UNSAFE);
-        self.call(BEGIN, arguments).await.map(drop)
+        self.execute(BEGIN, arguments).await
     }
 
     /// Starts the target's QEMU, and returns the cookie for Perform.
@@ -148,8 +147,7 @@ impl LibvirtAdmin {
         cookie: &str,
     ) -> Result<String> {
         let arguments = parameters.encode(XdrWriter::default(), Some(cookie));
-        let reply = self.call(PREPARE, arguments).await?;
-        read_cookie(reply)
+        read_cookie(self.call(PREPARE, arguments).await?)
     }
 
     /// Sends the disks and the memory, and returns the cookie for Finish. The source is then paused.
@@ -158,11 +156,10 @@ impl LibvirtAdmin {
         parameters: &MigrationParameters,
         cookie: &str,
     ) -> Result<String> {
-        // The 0 says that the optional URI of the target's libvirt is absent.
-        let leading_arguments = domain(&parameters.id).put_u32(0);
+        let target_uri = None;
+        let leading_arguments = domain(&parameters.id).put_optional_string(target_uri);
         let arguments = parameters.encode(leading_arguments, Some(cookie));
-        let reply = self.call(PERFORM, arguments).await?;
-        read_cookie(reply)
+        read_cookie(self.call(PERFORM, arguments).await?)
     }
 
     /// Waits until the target's QEMU has loaded everything, and leaves it paused.
@@ -176,14 +173,14 @@ impl LibvirtAdmin {
     ) -> Result<()> {
         let arguments = parameters.encode(XdrWriter::default(), Some(cookie.unwrap_or_default()));
         let is_cancelled = cookie.is_none();
-        self.call(FINISH, arguments.put_u32(is_cancelled.into())).await.map(drop)
+        self.execute(FINISH, arguments.put_u32(is_cancelled.into())).await
     }
 
     /// Ends the source's QEMU after a successful migration.
     pub async fn confirm_migration(&mut self, parameters: &MigrationParameters) -> Result<()> {
         let arguments = parameters.encode(domain(&parameters.id), Some(""));
         let is_cancelled = false;
-        self.call(CONFIRM, arguments.put_u32(is_cancelled.into())).await.map(drop)
+        self.execute(CONFIRM, arguments.put_u32(is_cancelled.into())).await
     }
 
     /// Returns the numbers that describe a domain's current job, or `None` if it has none.
@@ -204,13 +201,13 @@ impl LibvirtAdmin {
 
     /// Asks a domain's current job to end.
     pub async fn abort_job(&mut self, id: &VmId) -> Result<()> {
-        self.call(ABORT_JOB, domain(id)).await.map(drop)
+        self.execute(ABORT_JOB, domain(id)).await
     }
 
     /// Sets the longest pause with which a migration may end.
     pub async fn set_max_downtime(&mut self, id: &VmId, milliseconds: u64) -> Result<()> {
-        let arguments = domain(id).put_opaque(&milliseconds.to_be_bytes()).put_u32(0);
-        self.call(SET_MAX_DOWNTIME, arguments).await.map(drop)
+        let arguments = domain(id).put_u64(milliseconds).put_u32(0);
+        self.execute(SET_MAX_DOWNTIME, arguments).await
     }
 
     /// Returns whether a domain executes (`virDomainState` and `virDomainPausedReason`).
@@ -238,12 +235,12 @@ impl LibvirtAdmin {
 
     /// Resumes a paused domain.
     pub async fn resume(&mut self, id: &VmId) -> Result<()> {
-        self.call(RESUME, domain(id)).await.map(drop)
+        self.execute(RESUME, domain(id)).await
     }
 
     /// Kills a domain's QEMU.
     pub async fn destroy(&mut self, id: &VmId) -> Result<()> {
-        self.call(DESTROY, domain(id).put_u32(0)).await.map(drop)
+        self.execute(DESTROY, domain(id).put_u32(0)).await
     }
 
     /// Has QEMU announce a domain's MAC addresses to the switches. libvirt has no call for that,

@@ -11,19 +11,17 @@ use peerage_inventory::{PowerOrder, PowerOutcome};
 use peerage_monitor_proto::logs::{GuestLogQuery, LogPage};
 use tokio::time::timeout;
 
-use super::{CLOSE, apply_power_action, console, guest_agent, open_domain, reset_domain};
+use super::{RESET, apply_power_action, close_connection, console, guest_agent, open_domain};
 use crate::discovery::EngineSite;
 use crate::driver::EngineError;
 use crate::engine::{ConsoleResult, GuestEngine};
 use crate::logs::read_libvirt_log;
-use crate::xdr::XdrWriter;
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 async fn domain_name(site: &EngineSite, id: &str) -> Result<String, EngineError> {
-    let (mut rpc, domain) = open_domain(site, id).await?;
-    // libvirt logs an error if a client disconnects without closing.
-    let _ = rpc.call_procedure(CLOSE, XdrWriter::default()).await;
+    let (rpc, domain) = open_domain(site, id).await?;
+    close_connection(rpc).await;
     Ok(domain.name)
 }
 
@@ -36,7 +34,10 @@ impl GuestEngine for LibvirtEngine<'_> {
     }
 
     async fn reset(&self, guest: &GuestRef) -> Result<(), EngineError> {
-        reset_domain(self.0, &guest.id).await
+        let (mut rpc, domain) = open_domain(self.0, &guest.id).await?;
+        let reply = rpc.call_procedure(RESET, domain.encode().put_u32(0)).await?;
+        close_connection(rpc).await;
+        reply.map(drop)
     }
 
     async fn read_log(&self, query: &GuestLogQuery) -> Result<LogPage, EngineError> {

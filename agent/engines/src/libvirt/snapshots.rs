@@ -41,11 +41,11 @@ const FORCE: u32 = 1;
 impl LibvirtAdmin {
     /// Returns the XML of each snapshot of a domain.
     pub async fn snapshots(&mut self, id: &VmId) -> Result<Vec<String>> {
-        let mut all = Vec::new();
+        let mut snapshots = Vec::new();
         for name in self.list_names(LIST_SNAPSHOTS, id).await? {
-            all.push(self.snapshot_xml(id, &name).await?);
+            snapshots.push(self.snapshot_xml(id, &name).await?);
         }
-        Ok(all)
+        Ok(snapshots)
     }
 
     /// Returns the XML of one snapshot.
@@ -63,29 +63,27 @@ impl LibvirtAdmin {
 
     /// Takes a snapshot.
     pub async fn create_snapshot(&mut self, id: &VmId, xml: &str) -> Result<()> {
-        self.call(CREATE_SNAPSHOT, domain(id).put_string(xml).put_u32(0)).await.map(drop)
+        self.execute(CREATE_SNAPSHOT, domain(id).put_string(xml).put_u32(0)).await
     }
 
     /// Stores the record of a snapshot as the current one, without touching a disk.
     pub async fn record_snapshot(&mut self, id: &VmId, xml: &str) -> Result<()> {
-        self.call(CREATE_SNAPSHOT, domain(id).put_string(xml).put_u32(REDEFINE | CURRENT))
-            .await
-            .map(drop)
+        self.execute(CREATE_SNAPSHOT, domain(id).put_string(xml).put_u32(REDEFINE | CURRENT)).await
     }
 
     /// Deletes the record of a snapshot, without touching a disk.
     pub async fn forget_snapshot(&mut self, id: &VmId, name: &str) -> Result<()> {
-        self.call(DELETE_SNAPSHOT, named(id, name).put_u32(METADATA_ONLY)).await.map(drop)
+        self.execute(DELETE_SNAPSHOT, named(id, name).put_u32(METADATA_ONLY)).await
     }
 
     /// Starts a stopped domain from the memory in a snapshot.
     pub async fn revert_to_snapshot(&mut self, id: &VmId, name: &str) -> Result<()> {
-        self.call(REVERT_TO_SNAPSHOT, named(id, name).put_u32(0)).await.map(drop)
+        self.execute(REVERT_TO_SNAPSHOT, named(id, name).put_u32(0)).await
     }
 
     /// Ends the session of whoever has a domain's serial console. The caller must then disconnect.
     pub async fn take_console(&mut self, id: &VmId) -> Result<()> {
-        self.call(OPEN_CONSOLE, domain(id).put_u32(0).put_u32(FORCE)).await.map(drop)
+        self.execute(OPEN_CONSOLE, domain(id).put_u32(0).put_u32(FORCE)).await
     }
 
     /// Returns the names of a domain's checkpoints.
@@ -95,12 +93,12 @@ impl LibvirtAdmin {
 
     /// Stores the record of a checkpoint whose bitmaps exist.
     pub async fn record_checkpoint(&mut self, id: &VmId, xml: &str) -> Result<()> {
-        self.call(CREATE_CHECKPOINT, domain(id).put_string(xml).put_u32(REDEFINE)).await.map(drop)
+        self.execute(CREATE_CHECKPOINT, domain(id).put_string(xml).put_u32(REDEFINE)).await
     }
 
     /// Deletes the record of a checkpoint, and leaves its bitmaps.
     pub async fn forget_checkpoint(&mut self, id: &VmId, name: &str) -> Result<()> {
-        self.call(DELETE_CHECKPOINT, named(id, name).put_u32(METADATA_ONLY)).await.map(drop)
+        self.execute(DELETE_CHECKPOINT, named(id, name).put_u32(METADATA_ONLY)).await
     }
 
     /// Begins a backup job and, at the same instant, a checkpoint.
@@ -110,13 +108,8 @@ impl LibvirtAdmin {
         xml: &str,
         checkpoint: Option<&str>,
     ) -> Result<()> {
-        let arguments = domain(id).put_string(xml).put_u32(checkpoint.is_some().into());
-        self.call(
-            BEGIN_BACKUP,
-            checkpoint.into_iter().fold(arguments, XdrWriter::put_string).put_u32(0),
-        )
-        .await
-        .map(drop)
+        let arguments = domain(id).put_string(xml).put_optional_string(checkpoint);
+        self.execute(BEGIN_BACKUP, arguments.put_u32(0)).await
     }
 
     /// Returns the XML of a domain's backup job, if it has one.
@@ -129,9 +122,8 @@ impl LibvirtAdmin {
     pub async fn run_qmp(&mut self, id: &VmId, command: &str, arguments: Value) -> Result<Value> {
         let command = json!({"execute": command, "arguments": arguments}).to_string();
         let arguments = domain(id).put_string(&command).put_u32(0);
-        parse_reply(
-            &self.0.call_program(QEMU_PROGRAM, MONITOR_COMMAND, arguments).await??.read_string()?,
-        )
+        let mut reply = self.0.call_program(QEMU_PROGRAM, MONITOR_COMMAND, arguments).await??;
+        parse_reply(&reply.read_string()?)
     }
 
     /// Runs a command of the guest agent. libvirt's own calls share one timeout among all clients.
@@ -141,10 +133,8 @@ impl LibvirtAdmin {
         command: &str,
         timeout_s: u32,
     ) -> Result<Value> {
-        let arguments = domain(id)
-            .put_string(&json!({"execute": command}).to_string())
-            .put_u32(timeout_s)
-            .put_u32(0);
+        let command = json!({"execute": command}).to_string();
+        let arguments = domain(id).put_string(&command).put_u32(timeout_s).put_u32(0);
         let mut reply = self.0.call_program(QEMU_PROGRAM, AGENT_COMMAND, arguments).await??;
         let _is_present = reply.read_u32()?;
         parse_reply(&reply.read_string()?)
@@ -173,11 +163,9 @@ fn named(id: &VmId, name: &str) -> XdrWriter {
 
 fn parse_reply(text: &str) -> Result<Value> {
     let mut reply: Value = serde_json::from_str(text).map_err(EngineError::failed)?;
-    match reply.get_mut("return") {
-        Some(value) => Ok(value.take()),
-        None => Err(EngineError::failed(format!(
-            "{:.400}",
-            reply["error"]["desc"].as_str().unwrap_or(text)
-        ))),
+    if let Some(value) = reply.get_mut("return") {
+        return Ok(value.take());
     }
+    let why = reply["error"]["desc"].as_str().unwrap_or(text);
+    Err(EngineError::failed(format!("{:.400}", why)))
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use peerage_inventory::GUESTS_MAX;
 
-use super::{CLOSE, Domain, list_domains, open_connection};
+use super::{Access, Domain, close_connection, list_domains, open_connection};
 use crate::discovery::EngineSite;
 use crate::driver::EngineError;
 use crate::xdr::{TypedValue, XdrReader, XdrWriter};
@@ -66,14 +66,14 @@ pub async fn read_domain_statistics(
     site: &EngineSite,
     now_s: u64,
 ) -> Result<Vec<DomainStatistics>, EngineError> {
-    let mut rpc = open_connection(&site.place, true).await?;
+    let mut rpc = open_connection(&site.place, Access::ReadOnly).await?;
     let arguments = XdrWriter::default()
         .put_u32(0) // An empty list selects all domains.
         .put_u32(BALLOON | INTERFACE | BLOCK)
         .put_u32(ACTIVE | NOWAIT);
     let mut active = decode_records(rpc.call_procedure(GET_ALL_STATS, arguments).await??)?;
 
-    let mut all = Vec::new();
+    let mut domains = Vec::new();
     for domain in list_domains(&mut rpc, 0).await? {
         // Skip a domain that has been undefined since it was listed.
         let Ok(mut info) = rpc.call_procedure(GET_INFO, domain.encode()).await? else { continue };
@@ -85,7 +85,7 @@ pub async fn read_domain_statistics(
         let fields = active.remove(&domain);
         let run = fields.is_some().then_some(domain.number);
         let fields = fields.unwrap_or_default();
-        all.push(DomainStatistics {
+        domains.push(DomainStatistics {
             uuid: domain.uuid_string(),
             name: domain.name,
             run,
@@ -97,9 +97,8 @@ pub async fn read_domain_statistics(
         });
     }
 
-    // If this fails, dropping `rpc` still closes the socket.
-    let _ = rpc.call_procedure(CLOSE, XdrWriter::default()).await;
-    Ok(all)
+    close_connection(rpc).await;
+    Ok(domains)
 }
 
 /// Decodes a list of `remote_domain_stats_record`.

@@ -4,10 +4,10 @@ use async_trait::async_trait;
 use peerage_guest::console::ConsoleRequest;
 use peerage_guest::host_access::HostAccess;
 use peerage_guest::{GuestError, GuestRef};
-use peerage_inventory::{PowerOrder, PowerOutcome};
+use peerage_inventory::{Action, PowerOrder, PowerOutcome};
 use peerage_monitor_proto::logs::{GuestLogQuery, LogPage};
 
-use super::apply_power_action;
+use crate::command::run_command;
 use crate::discovery::EngineSite;
 use crate::driver::EngineError;
 use crate::engine::{ConsoleResult, GuestEngine};
@@ -19,7 +19,17 @@ pub(crate) struct LxcEngine<'s>(pub(crate) &'s EngineSite);
 #[async_trait]
 impl GuestEngine for LxcEngine<'_> {
     async fn power(&self, order: &PowerOrder) -> Result<PowerOutcome, EngineError> {
-        apply_power_action(self.0, order).await
+        // Without --nokill, lxc-stop kills after a minute.
+        let (argv, outcome): (&[&str], _) = match order.action {
+            Action::Start => (&["lxc-start"], PowerOutcome::Done),
+            Action::Stop => (&["lxc-stop", "--nokill", "--nowait"], PowerOutcome::Begun),
+            Action::Restart => (&["lxc-stop", "--reboot", "--nowait"], PowerOutcome::Begun),
+            Action::Kill => (&["lxc-stop", "--kill"], PowerOutcome::Done),
+            Action::Pause => (&["lxc-freeze"], PowerOutcome::Done),
+            Action::Resume => (&["lxc-unfreeze"], PowerOutcome::Done),
+        };
+        let selection = ["--lxcpath", &self.0.place.to_string_lossy(), "--name", &order.name];
+        run_command(None, &[argv, &selection].concat()).await.map(|_| outcome)
     }
 
     async fn read_log(&self, query: &GuestLogQuery) -> Result<LogPage, EngineError> {

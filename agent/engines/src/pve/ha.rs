@@ -21,11 +21,8 @@ pub(super) fn managed_guests(resources: &str, manager_status: &str) -> Vec<Strin
             *is_managed = false;
         }
     }
-    sections
-        .into_iter()
-        .filter(|(_, is_managed)| *is_managed)
-        .map(|(id, _)| id.to_owned())
-        .collect()
+    sections.retain(|(_, is_managed)| *is_managed);
+    sections.into_iter().map(|(id, _)| id.to_owned()).collect()
 }
 
 #[cfg(test)]

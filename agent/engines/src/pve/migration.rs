@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::migration_log::MigrationLog;
-use super::{VmList, kind_of, read_files};
+use super::{VmList, config_folder, kind_of, read_files};
 use crate::command::{run_command_within, stream_command};
 use crate::discovery::EngineSite;
 use crate::driver::EngineError;
@@ -59,9 +59,8 @@ pub(super) async fn migrate(
     let members = read_files(site, |pve| pve.read_file(".members")).await?;
     let Members { nodename: source, nodelist } = serde_json::from_str(&members).unwrap_or_default();
     let Some(target) = migration.find_member(nodelist.keys().map(String::as_str)) else {
-        return Ok(CheckKind::State
-            .failed(format!("{name} is not in the guest's Proxmox VE cluster"))
-            .into());
+        let why = format!("{name} is not in the guest's Proxmox VE cluster");
+        return Ok(CheckKind::State.failed(why).into());
     };
     if nodelist[target].online == 0 {
         return Ok(CheckKind::State.failed(format!("Proxmox VE sees {name} as offline")).into());
@@ -186,7 +185,7 @@ fn describe_failure(
 /// Returns where a guest is. The node is empty if the cluster does not list the guest.
 async fn locate(site: &EngineSite, id: &str, kind: Kind) -> Result<Location, EngineError> {
     let id = id.to_owned();
-    let folder = if kind == Kind::Vm { "qemu-server" } else { "lxc" };
+    let folder = config_folder(kind);
     read_files(site, move |pve| {
         let list = serde_json::from_str::<VmList>(&pve.read_file(".vmlist")?).ok();
         let entry = list.and_then(|mut list| list.ids.remove(&id));

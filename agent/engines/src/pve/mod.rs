@@ -98,19 +98,21 @@ impl Pve {
 
 impl GuestScanner for Pve {
     fn scan_guests(&mut self) -> Result<Vec<Guest>, EngineError> {
-        let own = self.local_guests()?;
+        let local_guests = self.local_guests()?;
         let rrd = self.read_file(".rrd")?;
         let lines: BTreeMap<&str, RrdLine> = rrd.lines().filter_map(RrdLine::parse).collect();
         let ha_guests = self.ha_guests();
         let cluster = self.cluster_identity();
         let runtime = Runtime::of_this_host();
-        self.configs
-            .retain(|id, (version, _)| own.get(id).is_some_and(|entry| entry.version == *version));
+        self.configs.retain(|id, (version, _)| {
+            local_guests.get(id).is_some_and(|entry| entry.version == *version)
+        });
+
         let mut guests = Vec::new();
-        for (id, entry) in own.into_iter().take(GUESTS_MAX + 1) {
+        for (id, entry) in local_guests.into_iter().take(GUESTS_MAX + 1) {
             let kind = entry.kind();
             if !self.configs.contains_key(&id) {
-                let folder = if kind == Kind::Vm { "qemu-server" } else { "lxc" };
+                let folder = config_folder(kind);
                 let Ok(config) = self.read_file(&format!("local/{folder}/{id}.conf")) else {
                     continue;
                 };
@@ -128,6 +130,10 @@ impl GuestScanner for Pve {
         }
         Ok(guests)
     }
+}
+
+fn config_folder(kind: Kind) -> &'static str {
+    if kind == Kind::Vm { "qemu-server" } else { "lxc" }
 }
 
 /// Reads from the cluster file system, with a timeout.

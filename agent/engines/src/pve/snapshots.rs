@@ -6,21 +6,23 @@ use peerage_guest::vm::snapshot::{Snapshot, SnapshotChange, SnapshotList};
 use peerage_inventory::Kind;
 use percent_encoding::percent_decode_str;
 
-use super::{kind_of, read_files};
+use super::{config_folder, kind_of, read_files};
 use crate::command::run_command_within;
 use crate::discovery::EngineSite;
 use crate::driver::EngineError;
 
 pub(super) async fn list(site: &EngineSite, id: &str) -> Result<SnapshotList, EngineError> {
-    let is_vm = kind_of(site, id).await? == Kind::Vm;
-    let file = format!("local/{}/{id}.conf", if is_vm { "qemu-server" } else { "lxc" });
-    Ok(SnapshotList {
-        memory_unavailable: (!is_vm)
-            .then(|| "Proxmox VE cannot save the memory of a container".to_owned()),
-        ..parse(&read_files(site, move |pve| pve.read_file(&file)).await?)
-    })
+    let kind = kind_of(site, id).await?;
+    let file = format!("local/{}/{id}.conf", config_folder(kind));
+    let mut list = parse(&read_files(site, move |pve| pve.read_file(&file)).await?);
+    if kind == Kind::Container {
+        list.memory_unavailable =
+            Some("Proxmox VE cannot save the memory of a container".to_owned());
+    }
+    Ok(list)
 }
 
+/// Parses a configuration. Its first section has no name, and describes the guest as it is now.
 fn parse(config: &str) -> SnapshotList {
     let mut sections = vec![Snapshot::default()];
     for line in config.lines().map(str::trim_end) {
@@ -32,11 +34,8 @@ fn parse(config: &str) -> SnapshotList {
         let Some((section, (key, value))) = sections.last_mut().zip(entry) else { continue };
         match key {
             "description" => {
-                let text = format!(
-                    "{}\n{}",
-                    section.description,
-                    percent_decode_str(value).decode_utf8_lossy()
-                );
+                let decoded = percent_decode_str(value).decode_utf8_lossy();
+                let text = format!("{}\n{decoded}", section.description);
                 text.trim().clone_into(&mut section.description);
             }
             "parent" => section.parent = Some(value.to_owned()),
@@ -60,20 +59,26 @@ fn parse(config: &str) -> SnapshotList {
 pub(super) async fn change(site: &EngineSite, request: &EngineSnapshot) -> Result<(), EngineError> {
     let id = request.guest.id.as_str();
     let program = if kind_of(site, id).await? == Kind::Vm { "qm" } else { "pct" };
-    let (command, options) = match &request.change {
-        SnapshotChange::Add { description, memory, .. } => (
-            "snapshot",
-            vec![
-                (!description.is_empty(), format!("--description={description}")),
-                (*memory, "--vmstate=1".to_owned()),
-            ],
-        ),
-        SnapshotChange::Rollback(_) | SnapshotChange::DestructiveRollback(..) => {
-            ("rollback", vec![(request.is_running, "--start=1".to_owned())])
+    let mut options = Vec::new();
+    let command = match &request.change {
+        SnapshotChange::Add { description, memory, .. } => {
+            if !description.is_empty() {
+                options.push(format!("--description={description}"));
+            }
+            if *memory {
+                options.push("--vmstate=1".to_owned());
+            }
+            "snapshot"
         }
-        SnapshotChange::Remove(_) => ("delsnapshot", Vec::new()),
+        SnapshotChange::Rollback(_) | SnapshotChange::DestructiveRollback(..) => {
+            if request.is_running {
+                options.push("--start=1".to_owned());
+            }
+            "rollback"
+        }
+        SnapshotChange::Remove(_) => "delsnapshot",
     };
     let mut argv = vec![program, command, id, request.change.name()];
-    argv.extend(options.iter().filter(|option| option.0).map(|option| option.1.as_str()));
+    argv.extend(options.iter().map(String::as_str));
     run_command_within(None, &argv, EngineSnapshot::TIMEOUT).await.map(drop)
 }
