@@ -20,9 +20,9 @@ const START_TIME_ERROR_MS: u64 = 1_100;
 pub struct Arrival {
     /// When the VM was started on an earlier node.
     pub started_ms: u64,
-    /// When the migration began and ended.
+    /// When the migration began.
     pub begun_ms: u64,
-    /// When the migration ended, in milliseconds since the Unix epoch.
+    /// When the migration ended.
     pub ended_ms: u64,
 }
 

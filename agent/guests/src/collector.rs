@@ -1,5 +1,9 @@
 //! The task that collects this node's guest inventory. It never waits for an engine, and reads
 //! files on blocking threads.
+//!
+//! A periodic *scan* of the host finds the engines, and each gets a task that reports its guests
+//! (`source`). The collector merges those reports with *samples* of the guests' load and with the
+//! requests of other tasks, and publishes the result as [`LocalGuests`].
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -25,7 +29,7 @@ use super::history::GuestHistory;
 use super::local::{InventoryStage, LocalGuests};
 use super::problems::GuestProblems;
 use super::sampling::Samples;
-use super::source;
+use super::{Guests, source};
 
 /// Interval between scans for installed engines.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
@@ -43,8 +47,8 @@ const UNITS: &str = "units";
 pub(super) const LAST_KNOWN: &str = "own";
 const SAVE_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Capacity of the report queue.
-const REPORTS_MAX: usize = 16;
+/// Capacity of the queues of reports and of requests.
+pub(super) const QUEUE_LENGTH: usize = 16;
 
 /// A request to the collector task.
 pub(super) enum CollectorRequest {
@@ -73,20 +77,16 @@ pub struct MigrationSummary {
     pub is_in_doubt: bool,
 }
 
-/// Spawns the collector task. Returns a watch on this node's guests, and a sender for requests.
+/// Spawns the collector task, which publishes to `local_guests`.
 pub(super) fn spawn_collector(
+    guests: &Guests,
     engine_paths: EnginePaths,
-    helper: HelperClient,
-    cache: FileCache,
-    history: GuestHistory,
-    change_count: watch::Sender<u64>,
-) -> (watch::Receiver<LocalGuests>, mpsc::Sender<CollectorRequest>) {
-    let (local_guests, published) = watch::channel(LocalGuests {
-        sample: rand::random::<u32>().into(),
-        ..LocalGuests::default()
-    });
-    let (reports, report_rx) = mpsc::channel(REPORTS_MAX);
-    let (requests, request_rx) = mpsc::channel(REPORTS_MAX);
+    local_guests: watch::Sender<LocalGuests>,
+    request_rx: mpsc::Receiver<CollectorRequest>,
+) {
+    let helper = guests.helper().clone();
+    let Guests { cache, history, change_count, .. } = guests.clone();
+    let (reports, report_rx) = mpsc::channel(QUEUE_LENGTH);
     spawn(async move {
         let units = cache.read_items(UNITS).await;
         spawn(save_guests_on_change(local_guests.subscribe(), cache.clone(), history.clone()));
@@ -112,7 +112,6 @@ pub(super) fn spawn_collector(
         };
         task.run(report_rx, request_rx).await;
     });
-    (published, requests)
 }
 
 /// Saves the guests to disk, so that they can be shown if an engine is failing after the agent
@@ -162,7 +161,7 @@ struct CollectorTask {
     observed_addresses: BTreeMap<GuestKey, Vec<IpAddr>>,
     is_recovery_failing: bool,
     migrations: MigrationSummary,
-    jobs: JoinSet<CollectorJobResult>,
+    jobs: JoinSet<JobResult>,
 }
 
 /// The result of a host scan.
@@ -177,11 +176,9 @@ struct HostScan {
     machine: Option<u64>,
 }
 
-/// The result of a background job.
-enum CollectorJobResult {
-    Found(HostScan),
-    /// The samples, and whether they cover all guests.
-    Sampled(Samples, bool),
+enum JobResult {
+    Scanned(HostScan),
+    Sampled { samples: Samples, covers_all: bool },
 }
 
 impl CollectorTask {
@@ -193,11 +190,11 @@ impl CollectorTask {
         let start = Instant::now();
         // The times of the next engine scan and the next load sample. Each is `None` while that job
         // is running.
-        let mut find_at = Some(start);
+        let mut scan_at = Some(start);
         let mut sample_at = None;
-        let mut finds = 0;
+        let mut scan_count = 0;
         let mut is_sampling = false;
-        let mut sampled_all = start;
+        let mut last_full_sample = start;
         loop {
             let is_starting = self.local_guests.borrow().stage == InventoryStage::Starting;
             let changed = tokio::select! {
@@ -210,29 +207,34 @@ impl CollectorTask {
                 Some(request) = request_rx.recv() => {
                     // The engine may just have been installed.
                     if matches!(request, CollectorRequest::Relist(_)) {
-                        find_at = find_at.map(|_| Instant::now());
+                        scan_at = scan_at.map(|_| Instant::now());
                     }
                     self.handle_request(request);
                     true
                 }
-                () = sleep_until(find_at.unwrap_or(start)), if find_at.is_some() => {
-                    self.start_scan(finds % SCANS_PER_IDENTITY_READ == 0);
-                    (find_at, finds) = (None, finds.wrapping_add(1));
+                () = sleep_until(scan_at.unwrap_or(start)), if scan_at.is_some() => {
+                    self.start_scan(scan_count % SCANS_PER_IDENTITY_READ == 0);
+                    scan_at = None;
+                    scan_count = scan_count.wrapping_add(1);
                     false
                 }
                 () = sleep_until(sample_at.unwrap_or(start)), if sample_at.is_some() => {
-                    self.start_sampling(sampled_all.elapsed() >= SAMPLE_INTERVAL);
-                    (sample_at, is_sampling) = (None, true);
+                    self.start_sampling(last_full_sample.elapsed() >= SAMPLE_INTERVAL);
+                    sample_at = None;
+                    is_sampling = true;
                     false
                 }
                 Some(Ok(job)) = self.jobs.join_next() => match job {
-                    CollectorJobResult::Found(host) => {
-                        find_at = Some(Instant::now() + DISCOVERY_INTERVAL);
+                    JobResult::Scanned(host) => {
+                        scan_at = Some(Instant::now() + DISCOVERY_INTERVAL);
                         self.apply_scan(host)
                     }
-                    CollectorJobResult::Sampled(samples, covers_all) => {
-                        (self.samples, is_sampling) = (samples, false);
-                        sampled_all = if covers_all { Instant::now() } else { sampled_all };
+                    JobResult::Sampled { samples, covers_all } => {
+                        self.samples = samples;
+                        is_sampling = false;
+                        if covers_all {
+                            last_full_sample = Instant::now();
+                        }
                         self.publish_inventory(start);
                         self.publish_loads(covers_all);
                         true
@@ -243,12 +245,14 @@ impl CollectorTask {
                 continue;
             }
             self.publish_inventory(start);
+
+            // Schedule the next sample, which is due early if a guest has none yet.
             let inventory = self.local_guests.borrow().inventory.clone();
             if !is_sampling && inventory.guests.iter().any(|guest| !guest.state.is_off()) {
                 let due = if self.samples.is_incomplete(&inventory) {
                     Instant::now() + FIRST_SAMPLE_DELAY
                 } else {
-                    sampled_all + SAMPLE_INTERVAL
+                    last_full_sample + SAMPLE_INTERVAL
                 };
                 sample_at = Some(sample_at.map_or(due, |at| at.min(due)));
             }
@@ -259,15 +263,10 @@ impl CollectorTask {
         match request {
             CollectorRequest::RemoveUnit(key) => self.collector.remove_unit(&key),
             CollectorRequest::Relist(engine) => {
-                for (site, task) in
-                    self.sources.values_mut().filter(|entry| entry.0.source.engine == engine)
-                {
-                    let watch = source::watch_engine(
-                        site.clone(),
-                        self.helper.clone(),
-                        self.reports.clone(),
-                    );
-                    *task = AbortOnDropHandle::new(spawn(watch));
+                for (site, task) in self.sources.values_mut() {
+                    if site.source.engine == engine {
+                        *task = spawn_watcher(site, &self.helper, &self.reports);
+                    }
                 }
             }
             CollectorRequest::SetAddresses(key, addresses) => {
@@ -303,38 +302,35 @@ impl CollectorTask {
         problems.report(self.history.node.notices());
     }
 
+    /// Scans the host in the background. Unless `reads_identity` is set, the host's MAC addresses
+    /// and machine ID are taken from the previous scan.
     fn start_scan(&mut self, reads_identity: bool) {
         let engine_paths = self.engine_paths.clone();
-        let before = self.host.clone().unwrap_or_default();
+        let mut scan = self.host.clone().unwrap_or_default();
         let inventory = self.local_guests.borrow().inventory.clone();
         // Check only rootful containers: a rootless container's unit file is in a home directory,
         // which the agent cannot read.
-        let stopped = self.collector.units().filter(|guest| {
+        let mut stopped: Vec<Guest> = self.collector.units().cloned().collect();
+        stopped.retain(|guest| {
             guest.user.is_none() && inventory.guest(&guest.full_key()) == Some(guest)
         });
-        let stopped: Vec<Guest> = stopped.cloned().collect();
+
         self.jobs.spawn_blocking(move || {
-            let unasked = inventory.sources.iter().filter(|status| status.health.is_unqueryable());
-            let lost =
-                stopped.iter().filter(|guest| !guest.unit().is_some_and(engines::unit_exists));
-            let (macs, machine) = if reads_identity {
-                let macs = engines::own_macs();
+            if reads_identity {
+                scan.macs = engines::own_macs();
                 let machine_id = fs::read_to_string("/etc/machine-id").ok();
-                (macs, machine_id.and_then(|id| machine_id_hash(&id)))
-            } else {
-                (before.macs, before.machine)
-            };
-            CollectorJobResult::Found(HostScan {
-                sites: engines::discover_engines(&engine_paths),
-                running: unasked
-                    .filter_map(|site| {
-                        Some((site.source, engines::count_running_by_cgroups(site.source)?))
-                    })
-                    .collect(),
-                lost_units: lost.map(Guest::full_key).collect(),
-                macs,
-                machine,
-            })
+                scan.machine = machine_id.and_then(|id| machine_id_hash(&id));
+            }
+            scan.sites = engines::discover_engines(&engine_paths);
+            scan.running.clear();
+            for status in inventory.sources.iter().filter(|status| status.health.is_unqueryable()) {
+                if let Some(count) = engines::count_running_by_cgroups(status.source) {
+                    scan.running.insert(status.source, count);
+                }
+            }
+            stopped.retain(|guest| !guest.unit().is_some_and(engines::unit_exists));
+            scan.lost_units = stopped.iter().map(Guest::full_key).collect();
+            JobResult::Scanned(scan)
         });
     }
 
@@ -343,31 +339,27 @@ impl CollectorTask {
     fn apply_scan(&mut self, host: HostScan) -> bool {
         // Treat a unit as removed only if two scans in a row miss it, because
         // `systemctl daemon-reload` briefly deletes the files that Podman's Quadlet generates.
-        let before = self.host.iter().flat_map(|before| &before.lost_units);
-        for key in before.filter(|key| host.lost_units.contains(key)) {
+        let lost_before = self.host.iter().flat_map(|previous| &previous.lost_units);
+        for key in lost_before.filter(|key| host.lost_units.contains(key)) {
             self.collector.remove_unit(key);
         }
         if self.host.as_ref() == Some(&host) && host.lost_units.is_empty() {
             return false;
         }
-        for source in self
-            .sources
-            .keys()
-            .filter(|source| !host.sites.iter().any(|site| site.source == **source))
-        {
-            self.collector.remove_source(*source);
+
+        for source in self.sources.keys() {
+            if !host.sites.iter().any(|site| site.source == *source) {
+                self.collector.remove_source(*source);
+            }
         }
         self.sources.retain(|_, (site, _)| host.sites.contains(site));
         for site in &host.sites {
             self.sources.entry(site.source).or_insert_with(|| {
-                let watching =
-                    source::watch_engine(site.clone(), self.helper.clone(), self.reports.clone());
-                (site.clone(), AbortOnDropHandle::new(spawn(watching)))
+                (site.clone(), spawn_watcher(site, &self.helper, &self.reports))
             });
         }
 
-        self.local_guests
-            .send_modify(|local_guests| local_guests.sites = host.sites.clone().into());
+        self.local_guests.send_modify(|local| local.sites = host.sites.clone().into());
         self.host = Some(host);
         true
     }
@@ -377,11 +369,12 @@ impl CollectorTask {
         let inventory = self.local_guests.borrow().inventory.clone();
         self.jobs.spawn(async move {
             let next = spawn_blocking(move || samples.resample(&inventory, covers_all));
-            CollectorJobResult::Sampled(next.await.unwrap_or_default(), covers_all)
+            JobResult::Sampled { samples: next.await.unwrap_or_default(), covers_all }
         });
     }
 
-    fn publish_inventory(&mut self, start: Instant) {
+    /// Merges the engines' reports with the host scan, the known addresses and the migrations.
+    fn build_inventory(&mut self) -> Inventory {
         let host = self.host.clone().unwrap_or_default();
         self.collector
             .record_unqueryable_running_counts(|source| host.running.get(&source).copied());
@@ -404,46 +397,48 @@ impl CollectorTask {
             }
             self.arrivals.restore_start_time(guest);
         }
+        inventory
+    }
+
+    /// Publishes the inventory and its stage, if they have changed. `start` is when the task began.
+    fn publish_inventory(&mut self, start: Instant) {
+        let inventory = self.build_inventory();
         let before = self.local_guests.borrow().clone();
-        let stage = match self.host.is_some()
-            && self.sources.keys().all(|source| inventory.status(*source).is_some())
-        {
-            true => InventoryStage::Complete,
-            false if start.elapsed() >= STARTUP_WAIT => InventoryStage::Partial,
-            false => InventoryStage::Starting,
+        let have_all_reported =
+            self.sources.keys().all(|source| inventory.status(*source).is_some());
+        let stage = if self.host.is_some() && have_all_reported {
+            InventoryStage::Complete
+        } else if start.elapsed() >= STARTUP_WAIT {
+            InventoryStage::Partial
+        } else {
+            InventoryStage::Starting
         };
         if stage > before.stage {
-            self.local_guests.send_modify(|local_guests| local_guests.stage = stage);
+            self.local_guests.send_modify(|local| local.stage = stage);
         }
         self.save_units();
         if inventory == *before.inventory {
             return;
         }
+
         self.history.record_changes(&before.inventory, &inventory);
         self.update_notice(&inventory);
-        let is_news = !inventory.sources.is_empty() || !before.inventory.sources.is_empty();
-        self.local_guests.send_modify(|local_guests| {
-            local_guests.before =
-                Some((local_guests.summary.digest, local_guests.inventory.clone()));
-            local_guests.loads =
-                inventory.guests.iter().map(|guest| self.samples.load_of_guest(guest)).collect();
-            (local_guests.summary, local_guests.inventory) =
-                (inventory.summary(), Arc::new(inventory));
+        let has_engines = !inventory.sources.is_empty() || !before.inventory.sources.is_empty();
+        self.local_guests.send_modify(|local| {
+            local.before = Some((local.summary.digest, local.inventory.clone()));
+            local.loads = self.samples.loads(&inventory);
+            local.summary = inventory.summary();
+            local.inventory = Arc::new(inventory);
         });
-        if is_news {
+        if has_engines {
             self.change_count.send_modify(|count| *count += 1);
         }
     }
 
     fn publish_loads(&self, covers_all: bool) {
-        self.local_guests.send_modify(|local_guests| {
-            local_guests.loads = local_guests
-                .inventory
-                .guests
-                .iter()
-                .map(|guest| self.samples.load_of_guest(guest))
-                .collect();
-            local_guests.sample += 1;
+        self.local_guests.send_modify(|local| {
+            local.loads = self.samples.loads(&local.inventory);
+            local.sample += 1;
         });
         if covers_all {
             let local_guests = self.local_guests.borrow().clone();
@@ -459,6 +454,15 @@ impl CollectorTask {
             spawn(async move { cache.write_items(UNITS, units).await });
         }
     }
+}
+
+fn spawn_watcher(
+    site: &EngineSite,
+    helper: &HelperClient,
+    reports: &mpsc::Sender<(Source, Report)>,
+) -> AbortOnDropHandle<()> {
+    let watcher = source::watch_engine(site.clone(), helper.clone(), reports.clone());
+    AbortOnDropHandle::new(spawn(watcher))
 }
 
 fn engines_notice(inventory: &Inventory) -> Option<NoticeText> {

@@ -57,25 +57,22 @@ struct GuestHistoryState {
 impl GuestHistory {
     pub(super) fn new(node: Arc<Node>) -> Self {
         let events = TokenBucket::full(EVENT_RATE_LIMIT, node.now().mono);
-        let state_guard = GuestHistoryState {
+        let state = GuestHistoryState {
             entries: VecDeque::new(),
             samples: BTreeMap::new(),
             causes: BTreeMap::new(),
             events,
         };
-        Self { node, state: Arc::new(Mutex::new(state_guard)) }
+        Self { node, state: Arc::new(Mutex::new(state)) }
     }
 
     pub(super) fn guest_detail(&self, guest: &GuestKey) -> Detail {
-        let state_guard = self.lock_state();
-        let its = state_guard.entries.iter().rev().filter(|(key, _)| key == guest);
+        let state = self.lock_state();
+        let samples = state.samples.get(guest).into_iter().flatten();
+        let newest_first = state.entries.iter().rev().filter(|(key, _)| key == guest);
         Detail {
-            samples: state_guard
-                .samples
-                .get(guest)
-                .map(|all| all.iter().copied().collect())
-                .unwrap_or_default(),
-            history: its.map(|(_, moment)| moment.clone()).take(HISTORY_MAX).collect(),
+            samples: samples.copied().collect(),
+            history: newest_first.map(|(_, moment)| moment.clone()).take(HISTORY_MAX).collect(),
         }
     }
 
@@ -94,8 +91,8 @@ impl GuestHistory {
 
     /// Adds a load sample for each running guest, and drops the samples of the others.
     pub(super) fn add_loads(&self, inventory: &Inventory, loads: &[Load]) {
-        let mut state_guard = self.lock_state();
-        let mut before = std::mem::take(&mut state_guard.samples);
+        let mut state = self.lock_state();
+        let mut before = std::mem::take(&mut state.samples);
         for (guest, load) in
             inventory.guests.iter().zip(loads).filter(|(_, load)| **load != Load::default())
         {
@@ -104,25 +101,25 @@ impl GuestHistory {
                 samples.pop_front();
             }
             samples.push_back(*load);
-            state_guard.samples.insert(guest.full_key(), samples);
+            state.samples.insert(guest.full_key(), samples);
         }
     }
 
     /// Records the guests that appeared, changed state or disappeared. An engine's first listing is
     /// not a change.
-    pub(super) fn record_changes(&self, before: &Inventory, now: &Inventory) {
-        for guest in &now.guests {
+    pub(super) fn record_changes(&self, before: &Inventory, after: &Inventory) {
+        for guest in &after.guests {
             let was_listed = before
                 .status(guest.source())
                 .is_some_and(|status| status.health == Health::Ok || status.known_ms.is_some());
             let text = match before.guest(&guest.full_key()) {
-                Some(was)
-                    if was.state != guest.state
-                        || was.is_halted_by_error() != guest.is_halted_by_error() =>
+                Some(previous)
+                    if previous.state != guest.state
+                        || previous.is_halted_by_error() != guest.is_halted_by_error() =>
                 {
-                    format!("changed from {} to {}", was.state, guest.describe_state())
+                    format!("changed from {} to {}", previous.state, guest.describe_state())
                 }
-                Some(was) if was.pid.is_some() && guest.pid.is_some() && was.pid != guest.pid => {
+                Some(Guest { pid: Some(old), .. }) if guest.pid.is_some_and(|pid| pid != *old) => {
                     "has restarted".to_owned()
                 }
                 None if guest.is_migrating() => "is arriving from another node".to_owned(),
@@ -134,7 +131,7 @@ impl GuestHistory {
             };
             self.record_change(guest, guest.state.as_str(), &text);
         }
-        for guest in before.guests.iter().filter(|guest| now.guest(&guest.full_key()).is_none()) {
+        for guest in before.guests.iter().filter(|guest| after.guest(&guest.full_key()).is_none()) {
             let text = if guest.is_migrating() {
                 "is on another node now"
             } else if guest.is_manageable() && self.cause(guest) != Some(ChangeCause::Removal) {
@@ -150,7 +147,8 @@ impl GuestHistory {
     /// Records a step of a power operation: `asked`, `accepted`, `done` or `failed`.
     pub(super) fn record_power_step(&self, guest: &Guest, operation: &str, step: &str, text: &str) {
         let mut event = self.add_entry("guest-power", guest, text);
-        (event.data["operation"], event.data["step"]) = (json!(operation), json!(step));
+        event.data["operation"] = json!(operation);
+        event.data["step"] = json!(step);
         self.node.events().publish(event, self.node.now().wall_ms);
     }
 
@@ -186,36 +184,28 @@ impl GuestHistory {
 
     fn publish_within_limit(&self, event: FeedEvent) {
         let now = self.node.now();
-        let mut state_guard = self.lock_state();
-        state_guard.events.refill(EVENT_RATE_LIMIT, now.mono);
-        if state_guard.events.take() {
+        let mut state = self.lock_state();
+        state.events.refill(EVENT_RATE_LIMIT, now.mono);
+        if state.events.take() {
             self.node.events().publish(event, now.wall_ms);
         }
     }
 
     pub(super) fn push(&self, guest: GuestKey, moment: Moment) {
-        let mut state_guard = self.lock_state();
-        if state_guard.entries.len() == ENTRIES_MAX {
-            state_guard.entries.pop_front();
+        let mut state = self.lock_state();
+        if state.entries.len() == ENTRIES_MAX {
+            state.entries.pop_front();
         }
-        state_guard.entries.push_back((guest, moment));
+        state.entries.push_back((guest, moment));
     }
 
     /// Adds a history entry and returns its event.
     fn add_entry(&self, kind: &'static str, guest: &Guest, text: &str) -> FeedEvent {
-        self.push(
-            guest.full_key(),
-            Moment { at_ms: self.node.now().wall_ms, message: text.to_owned() },
-        );
+        let moment = Moment { at_ms: self.node.now().wall_ms, message: text.to_owned() };
+        self.push(guest.full_key(), moment);
         let data = json!({"id": self.node.id(), "engine": guest.engine, "key": guest.key()});
-        FeedEvent {
-            data,
-            ..FeedEvent::local_observation(
-                kind,
-                &self.node.name(),
-                format!("{}: {text}", self.qualified_name(guest)),
-            )
-        }
+        let message = format!("{}: {text}", self.qualified_name(guest));
+        FeedEvent { data, ..FeedEvent::local_observation(kind, &self.node.name(), message) }
     }
 
     fn lock_state(&self) -> MutexGuard<'_, GuestHistoryState> {

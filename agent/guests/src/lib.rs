@@ -41,9 +41,10 @@ use peerage_base::task::spawn;
 use peerage_engines::EnginePaths;
 use peerage_guest::vm::health::VmProblem;
 use peerage_helper::HelperClient;
-use peerage_inventory::{Detail, Engine, GuestKey, HISTORY_MAX, Inventory, Load, Moment};
+use peerage_inventory::{Detail, Engine, Guest, GuestKey, HISTORY_MAX, Inventory, Load, Moment};
 use peerage_jobs::Jobs;
 use peerage_mesh::Session;
+use peerage_node::membership::Membership;
 use peerage_node::node::Node;
 use peerage_types::id::NodeId;
 pub use power::{PendingCheck, Power, PowerCounts, PowerRequest};
@@ -51,6 +52,7 @@ pub use remote::NodeGuests;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
+use self::addresses::agent::poll_guest_agents;
 pub use self::addresses::observed::ObservedAddresses;
 use self::addresses::observed::ObserverTask;
 use self::cache::FileCache;
@@ -82,8 +84,8 @@ pub struct Guests {
     vm_statistics: VmStatisticsPoller,
     /// Counts changes to the known guests, on this node or others.
     change_count: watch::Sender<u64>,
-    /// The components that run while the node is in a cluster.
-    cluster_tasks: watch::Sender<Option<(Arc<RemoteInventories>, Arc<InventoryReplicator>)>>,
+    /// The view of the other nodes, while this node is in a cluster.
+    remote: watch::Sender<Option<Arc<RemoteInventories>>>,
     /// Starts and stops the guests of this node.
     pub power: Arc<Power>,
     /// Drains and resumes this node.
@@ -102,26 +104,21 @@ impl Guests {
         data: &Path,
         sessions: mpsc::Receiver<Session>,
     ) -> Self {
-        let cache = FileCache::new(data.join(STATE_DIR));
-        let history = GuestHistory::new(node.clone());
-        let change_count = watch::Sender::new(0);
-        let (own, collector) = collector::spawn_collector(
-            engine_paths,
-            helper.clone(),
-            cache.clone(),
-            history.clone(),
-            change_count.clone(),
-        );
-        spawn(addresses::agent::poll_guest_agents(own.clone(), helper.clone(), collector.clone()));
-        let guests = Self::from_parts(own, collector, helper, cache, history, change_count);
-        let observer = ObserverTask {
-            observed: guests.observed_addresses.clone(),
-            local_guests: guests.local_guests.clone(),
-            helper: guests.helper().clone(),
-            collector: guests.collector.clone(),
-        };
+        let (publisher, local_guests) = watch::channel(LocalGuests {
+            sample: rand::random::<u32>().into(),
+            ..LocalGuests::default()
+        });
+        let (collector, requests) = mpsc::channel(collector::QUEUE_LENGTH);
+        let guests =
+            Self::new(node.clone(), helper.clone(), data, local_guests.clone(), collector.clone());
+
+        collector::spawn_collector(&guests, engine_paths, publisher, requests);
+        spawn(poll_guest_agents(local_guests.clone(), helper.clone(), collector.clone()));
+        let observed = guests.observed_addresses.clone();
+        let observer =
+            ObserverTask { observed, local_guests: local_guests.clone(), helper, collector };
         spawn(observer.run(guests.cache.clone()));
-        spawn(guests.vm_statistics.clone().run(node, guests.local_guests.clone()));
+        spawn(guests.vm_statistics.clone().run(node, local_guests));
         spawn(guests.clone().run_cluster_tasks(sessions));
         guests
     }
@@ -129,47 +126,41 @@ impl Guests {
     /// Creates a service without guests or tasks, for a node without a real host, such as a
     /// simulated one.
     pub fn disabled(node: Arc<Node>, helper: HelperClient, data: &Path) -> Self {
-        let own = watch::channel(LocalGuests::default()).1;
+        let local_guests = watch::channel(LocalGuests::default()).1;
         let collector = mpsc::channel(1).0;
-        Self::from_parts(
-            own,
-            collector,
-            helper,
-            FileCache::new(data.join(STATE_DIR)),
-            GuestHistory::new(node),
-            watch::Sender::new(0),
-        )
+        Self::new(node, helper, data, local_guests, collector)
     }
 
-    fn from_parts(
-        own: watch::Receiver<LocalGuests>,
-        collector: mpsc::Sender<CollectorRequest>,
+    fn new(
+        node: Arc<Node>,
         helper: HelperClient,
-        cache: FileCache,
-        history: GuestHistory,
-        change_count: watch::Sender<u64>,
+        data: &Path,
+        local_guests: watch::Receiver<LocalGuests>,
+        collector: mpsc::Sender<CollectorRequest>,
     ) -> Self {
-        let node = history.node.clone();
+        let cache = FileCache::new(data.join(STATE_DIR));
+        let history = GuestHistory::new(node.clone());
         let jobs = Jobs::new(node.tasks().clone());
         let power = Arc::new(Power::new(
-            own.clone(),
+            local_guests.clone(),
             helper,
             cache.clone(),
             history.clone(),
             collector.clone(),
             jobs.clone(),
         ));
-        let drains = Arc::new(Drains::new(node.clone(), own.clone(), power.clone(), jobs.clone()));
+        let drains =
+            Arc::new(Drains::new(node.clone(), local_guests.clone(), power.clone(), jobs.clone()));
         Self {
             node,
-            local_guests: own,
+            local_guests,
             collector,
             history,
             cache,
             jobs,
             vm_statistics: VmStatisticsPoller::default(),
-            change_count,
-            cluster_tasks: watch::Sender::new(None),
+            change_count: watch::Sender::new(0),
+            remote: watch::Sender::new(None),
             power,
             drains,
             observed_addresses: ObservedAddresses::default(),
@@ -184,40 +175,38 @@ impl Guests {
     /// Returns the guests of these nodes, and keeps watching the nodes for a minute. Waits up to a
     /// second for nodes that were not being watched; a node with no data by then is omitted.
     pub async fn fetch_guests(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, NodeGuests> {
-        let others = async {
-            if let Some(remote_inventories) = self.remote_inventories() {
-                remote_inventories.wait_for_first_responses(nodes).await;
+        let first_responses = async {
+            if let Some(remote) = self.remote_inventories() {
+                remote.wait_for_first_responses(nodes).await;
             }
         };
-        tokio::join!(LocalGuests::wait_ready(&self.local_guests), others);
+        tokio::join!(LocalGuests::wait_ready(&self.local_guests), first_responses);
         self.cached_guests(nodes)
     }
 
     /// Like [`fetch_guests`](Self::fetch_guests), but returns the cached data without waiting.
     pub fn cached_guests(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, NodeGuests> {
-        let mut seen = self
+        let mut guests = self
             .remote_inventories()
-            .map(|remote_inventories| remote_inventories.cached_inventories(nodes))
+            .map(|remote| remote.cached_inventories(nodes))
             .unwrap_or_default();
         let LocalGuests { inventory, loads, .. } = self.local_guests.borrow().clone();
-        seen.insert(self.node.id(), NodeGuests { inventory, loads, age: None });
-        seen
+        guests.insert(self.node.id(), NodeGuests { inventory, loads, age: None });
+        guests
     }
 
     /// Queries another node's guests again. The next [`fetch_guests`](Self::fetch_guests) waits up to a second
     /// for the response.
     pub fn refresh(&self, node: NodeId) {
-        if let Some(remote_inventories) = self.remote_inventories() {
-            remote_inventories.refresh(node);
+        if let Some(remote) = self.remote_inventories() {
+            remote.refresh(node);
         }
     }
 
     /// Returns the inventories of this node and of all recently watched nodes.
     pub fn known_inventories(&self) -> Vec<(NodeId, Arc<Inventory>)> {
-        let mut known = self
-            .remote_inventories()
-            .map(|remote_inventories| remote_inventories.known_inventories())
-            .unwrap_or_default();
+        let mut known =
+            self.remote_inventories().map(|remote| remote.known_inventories()).unwrap_or_default();
         known.push((self.node.id(), self.inventory()));
         known
     }
@@ -250,10 +239,9 @@ impl Guests {
     /// Replaces a guest's events with those from its former node.
     pub fn import_history(&self, guest: &GuestKey, events: Vec<Moment>) {
         self.history.remove_guest(guest);
-        events
-            .into_iter()
-            .take(HISTORY_MAX)
-            .for_each(|event| self.history.push(guest.clone(), event));
+        for event in events.into_iter().take(HISTORY_MAX) {
+            self.history.push(guest.clone(), event);
+        }
     }
 
     /// Adds an event to the history of a guest.
@@ -289,13 +277,8 @@ impl Guests {
     /// Returns the load of each guest of this node.
     pub fn local_loads(&self) -> Vec<(GuestKey, Load)> {
         let local = self.local_guests.borrow();
-        local
-            .inventory
-            .guests
-            .iter()
-            .map(|guest| guest.full_key())
-            .zip(local.loads.iter().copied())
-            .collect()
+        let keys = local.inventory.guests.iter().map(Guest::full_key);
+        keys.zip(local.loads.iter().copied()).collect()
     }
 
     /// Returns the latest statistics of this node's libvirt VMs, without asking libvirt.
@@ -330,11 +313,11 @@ impl Guests {
 
     /// Returns the history of a guest. It is empty if the guest's node does not respond.
     pub async fn detail(&self, node: NodeId, guest: GuestKey) -> Detail {
-        match self.remote_inventories().filter(|_| node != self.node.id()) {
-            Some(remote_inventories) => {
-                remote_inventories.fetch_guest_detail(node, guest).await.unwrap_or_default()
+        match self.remote_inventories() {
+            Some(remote) if node != self.node.id() => {
+                remote.fetch_guest_detail(node, guest).await.unwrap_or_default()
             }
-            None => self.history.guest_detail(&guest),
+            _ => self.history.guest_detail(&guest),
         }
     }
 
@@ -347,26 +330,19 @@ impl Guests {
     /// Sends the latest guest list to the members that store copies of it, and saves the local
     /// state to disk.
     pub async fn stop(&self) {
-        let replicator =
-            self.cluster_tasks.borrow().as_ref().map(|(_, replicator)| replicator.clone());
-        let keeping = async {
-            if let Some(replicator) = replicator {
-                tokio::join!(replicator.push_own_inventory(), replicator.save());
+        let remote = self.remote_inventories();
+        let replicating = async {
+            if let Some(remote) = remote {
+                tokio::join!(remote.replicator.push_own_inventory(), remote.replicator.save());
             }
         };
-        let saving = collector::save_last_known_guests(
-            &self.local_guests,
-            &self.cache,
-            self.node.now().wall_ms,
-        );
-        let _ = timeout(SHUTDOWN_SYNC_TIMEOUT, async { tokio::join!(keeping, saving) }).await;
+        let now_ms = self.node.now().wall_ms;
+        let saving = collector::save_last_known_guests(&self.local_guests, &self.cache, now_ms);
+        let _ = timeout(SHUTDOWN_SYNC_TIMEOUT, async { tokio::join!(replicating, saving) }).await;
     }
 
     fn remote_inventories(&self) -> Option<Arc<RemoteInventories>> {
-        self.cluster_tasks
-            .borrow()
-            .as_ref()
-            .map(|(remote_inventories, _)| remote_inventories.clone())
+        self.remote.borrow().clone()
     }
 
     /// Runs the tasks that share guest data with other members. Restarts them whenever the node
@@ -375,50 +351,50 @@ impl Guests {
         let mut memberships = self.node.watch_membership();
         loop {
             let membership = memberships.borrow_and_update().clone();
-            let working = async {
-                let Some(membership) = membership else {
-                    return self.cluster_tasks.send_replace(None);
-                };
-                let replicator = Arc::new(InventoryReplicator::new(
-                    self.node.clone(),
-                    membership.clone(),
-                    self.local_guests.clone(),
-                    self.cache.clone(),
-                ));
-                let remote_inventories = Arc::new(RemoteInventories::new(
-                    self.node.clone(),
-                    membership.clone(),
-                    replicator.clone(),
-                    self.change_count.clone(),
-                ));
-                self.cluster_tasks
-                    .send_replace(Some((remote_inventories.clone(), replicator.clone())));
-                tokio::join!(
-                    rpc::serve_guest_requests(
-                        &mut sessions,
-                        &self.local_guests,
-                        &self.history,
-                        &replicator
-                    ),
-                    local::publish_summary(self.local_guests.clone(), &membership),
-                    pve_hosts::record_hosted_guests(
-                        self.local_guests.clone(),
-                        &self.node,
-                        &membership
-                    ),
-                    replicator.run(),
-                    remote_inventories.run(),
-                    self.drains.watch_maintenance(&membership),
-                );
-                None
+            let sharing = async {
+                match membership {
+                    Some(membership) => self.share_guests(&membership, &mut sessions).await,
+                    None => drop(self.remote.send_replace(None)),
+                }
+                pending().await
             };
             tokio::select! {
-                () = async { working.await; pending().await } => {}
+                () = sharing => {}
                 changed = memberships.changed() => if changed.is_err() { return },
             }
-            if let Some(remote_inventories) = self.remote_inventories() {
-                remote_inventories.stop();
+            if let Some(remote) = self.remote_inventories() {
+                remote.stop();
             }
         }
+    }
+
+    /// Serves, replicates and watches guest data within one cluster.
+    async fn share_guests(
+        &self,
+        membership: &Arc<Membership>,
+        sessions: &mut mpsc::Receiver<Session>,
+    ) {
+        let Self { node, local_guests, history, .. } = self;
+        let replicator = Arc::new(InventoryReplicator::new(
+            node.clone(),
+            membership.clone(),
+            local_guests.clone(),
+            self.cache.clone(),
+        ));
+        let remote = Arc::new(RemoteInventories::new(
+            node.clone(),
+            membership.clone(),
+            replicator.clone(),
+            self.change_count.clone(),
+        ));
+        self.remote.send_replace(Some(remote.clone()));
+        tokio::join!(
+            rpc::serve_guest_requests(sessions, local_guests, history, &replicator),
+            local::publish_summary(local_guests.clone(), membership),
+            pve_hosts::record_hosted_guests(local_guests.clone(), node, membership),
+            replicator.run(),
+            remote.run(),
+            self.drains.watch_maintenance(membership),
+        );
     }
 }

@@ -49,6 +49,11 @@ impl Guests {
         }
     }
 
+    /// Waits briefly until this node no longer lists a guest.
+    pub async fn wait_until_unlisted(&self, key: &GuestKey) {
+        self.wait_for_listing(key.engine, |inventory| inventory.guest(key).is_none()).await;
+    }
+
     /// Waits until another node's inventory `is_current`. Returns false after a timeout.
     pub async fn wait_for_remote_listing(
         &self,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_engines::EngineSite;
-use peerage_inventory::{Guest, GuestKey, Inventory, Load, State, Summary};
+use peerage_inventory::{Engine, Guest, GuestKey, Health, Inventory, Load, Source, State, Summary};
 use peerage_node::membership::Membership;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -69,6 +69,26 @@ impl LocalGuests {
         self.inventory.guest(key).is_some_and(Guest::is_halted_by_error)
     }
 
+    pub(super) fn site(&self, source: Source) -> Option<&EngineSite> {
+        self.sites.iter().find(|site| site.source == source)
+    }
+
+    pub(super) fn libvirt_site(&self) -> Option<&EngineSite> {
+        self.sites.iter().find(|site| site.source.engine == Engine::Libvirt)
+    }
+
+    /// Returns the first snapshot that can be shown if that has the guest, and else a complete one.
+    pub(super) async fn wait_for_guest(
+        local_guests: &watch::Receiver<Self>,
+        key: &GuestKey,
+    ) -> Self {
+        let ready = Self::wait_ready(local_guests).await;
+        if ready.inventory.guest(key).is_some() {
+            return ready;
+        }
+        Self::wait_complete(local_guests).await
+    }
+
     /// Waits until the snapshot can be shown, which is at most a second after the agent starts.
     pub(super) async fn wait_ready(local_guests: &watch::Receiver<Self>) -> Self {
         Self::wait_for_stage(local_guests, InventoryStage::Partial).await
@@ -76,20 +96,21 @@ impl LocalGuests {
 
     /// Waits until every engine has reported, or until a timeout.
     pub(super) async fn wait_complete(local_guests: &watch::Receiver<Self>) -> Self {
-        let _ =
-            timeout(COMPLETE_TIMEOUT, Self::wait_for_stage(local_guests, InventoryStage::Complete))
-                .await;
+        let complete = Self::wait_for_stage(local_guests, InventoryStage::Complete);
+        let _ = timeout(COMPLETE_TIMEOUT, complete).await;
         local_guests.borrow().clone()
     }
 
     async fn wait_for_stage(local_guests: &watch::Receiver<Self>, stage: InventoryStage) -> Self {
-        local_guests
-            .clone()
-            .wait_for(|local_guests| local_guests.stage >= stage)
-            .await
-            .map(|local_guests| local_guests.clone())
-            .unwrap_or_default()
+        let mut local_guests = local_guests.clone();
+        let reached = local_guests.wait_for(|local| local.stage >= stage).await;
+        reached.map(|local| local.clone()).unwrap_or_default()
     }
+}
+
+/// Returns whether an engine answers, so that its listing is up to date.
+pub(super) fn is_healthy(inventory: &Inventory, source: Source) -> bool {
+    inventory.status(source).is_some_and(|status| status.health == Health::Ok)
 }
 
 /// Keeps the summary in the node metadata up to date. A node without engines publishes none.

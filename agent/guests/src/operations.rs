@@ -23,12 +23,10 @@ impl Guests {
         let query = GuestLogQuery { source: site.source, id, name: name.clone(), lines };
         match perform(self.helper(), &site, &GuestOperation::ReadLog(query)).await {
             Ok(GuestOutcome::ReadLog(page)) => Ok(page),
-            other => {
-                let why = other.err().unwrap_or(GuestError::UnexpectedResponse);
-                Err(ApiError::new(
-                    ErrorCode::Failed,
-                    format!("the log of {} cannot be read: {why}", name.escape_debug()),
-                ))
+            result => {
+                let why = result.err().unwrap_or(GuestError::UnexpectedResponse);
+                let message = format!("the log of {} cannot be read: {why}", name.escape_debug());
+                Err(ApiError::new(ErrorCode::Failed, message))
             }
         }
     }
@@ -78,13 +76,10 @@ impl Guests {
             return Err(ApiError::new(ErrorCode::Refused, format!("{name} is paused"))
                 .hint(format!("resume it with `peerage guest resume {name}`")));
         }
+        let configured_path = configured_path(&site);
         Ok((
             name,
-            ConsoleTarget::Guest {
-                guest: (&guest).into(),
-                configured_path: configured_path(&site),
-                may_access_host,
-            },
+            ConsoleTarget::Guest { guest: (&guest).into(), configured_path, may_access_host },
         ))
     }
 
@@ -116,28 +111,19 @@ impl Guests {
     }
 
     fn engine_site(&self, source: Source) -> Result<EngineSite, GuestError> {
-        let site =
-            self.local_guests.borrow().sites.iter().find(|site| site.source == source).cloned();
+        let site = self.local_guests.borrow().site(source).cloned();
         site.ok_or_else(|| GuestError::failed(format!("{source} was not found on this host")))
     }
 
     async fn find_local(&self, key: &GuestKey) -> Result<(Guest, EngineSite), ApiError> {
-        let mut local = LocalGuests::wait_ready(&self.local_guests).await;
-        if local.inventory.guest(key).is_none() {
-            local = LocalGuests::wait_complete(&self.local_guests).await;
+        let local = LocalGuests::wait_for_guest(&self.local_guests, key).await;
+        if let Some(guest) = local.inventory.guest(key)
+            && let Some(site) = local.site(guest.source())
+        {
+            return Ok((guest.clone(), site.clone()));
         }
-        let found = local.inventory.guest(key).and_then(|guest| {
-            Some((
-                guest.clone(),
-                local.sites.iter().find(|site| site.source == guest.source())?.clone(),
-            ))
-        });
-        found.ok_or_else(|| {
-            ApiError::new(
-                ErrorCode::NotFound,
-                format!("{} has no guest {guest}", self.node.name(), guest = key),
-            )
-            .hint("`peerage guest list` lists the guests")
-        })
+        let message = format!("{} has no guest {guest}", self.node.name(), guest = key);
+        Err(ApiError::new(ErrorCode::NotFound, message)
+            .hint("`peerage guest list` lists the guests"))
     }
 }

@@ -26,11 +26,11 @@ pub(super) async fn record_hosted_guests(
     membership: &Membership,
 ) {
     let mut views = membership.replica.views();
-    let mut done = None;
+    let mut recorded = None;
     loop {
         let inventory = local_guests.borrow_and_update().inventory.clone();
         let access = views.borrow_and_update().access.clone();
-        let is_done = done.as_ref().is_some_and(|(guests, rules)| {
+        let is_recorded = recorded.as_ref().is_some_and(|(guests, rules)| {
             Arc::ptr_eq(guests, &inventory) && Arc::ptr_eq(rules, &access)
         });
         // While the engine fails, the inventory has guests that may be gone.
@@ -38,12 +38,12 @@ pub(super) async fn record_hosted_guests(
             .sources
             .iter()
             .any(|status| status.source.engine == Engine::Pve && status.health == Health::Ok);
-        if !is_done && is_current {
+        if !is_recorded && is_current {
             if !write_records(inventory.clone(), node, membership).await {
                 sleep(RETRY_DELAY).await;
                 continue;
             }
-            done = Some((inventory, access));
+            recorded = Some((inventory, access));
         }
         let changed = tokio::select! {
             changed = local_guests.changed() => changed,
@@ -70,11 +70,8 @@ async fn write_records(inventory: Arc<Inventory>, node: &Node, membership: &Memb
         Ok((revoked, _)) => {
             for grant in revoked {
                 let task = TaskRecord::new("grant.remove", &grant, "access".to_owned());
-                node.tasks().record(
-                    task,
-                    TaskStatus::Ok,
-                    "a new Proxmox VE guest has the VMID of the earlier one",
-                );
+                let reason = "a new Proxmox VE guest has the VMID of the earlier one";
+                node.tasks().record(task, TaskStatus::Ok, reason);
             }
             true
         }
@@ -87,9 +84,6 @@ fn describe_grant(Views { access, roster, .. }: &Views, path: &Path) -> Option<S
     let Some(Subject::Grant(id)) = Subject::at(path) else { return None };
     let grant = access.grant_named(&id.to_string())?;
     let to = access.name_of_grantee(&grant.to, |node| roster.name_of(node));
-    Some(format!(
-        "{to} {} {}",
-        access.name_of_role(&grant.role),
-        access.format_resource_path(&grant.place, roster)
-    ))
+    let place = access.format_resource_path(&grant.place, roster);
+    Some(format!("{to} {} {}", access.name_of_role(&grant.role), place))
 }

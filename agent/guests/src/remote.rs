@@ -4,7 +4,9 @@
 //! query. Responses therefore come from memory, changes arrive immediately, and nothing is sent
 //! while there are no queries.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -14,7 +16,7 @@ use peerage_base::task::spawn;
 use peerage_cluster::wire::StreamKind;
 use peerage_inventory::{
     Detail, Guest, GuestKey, GuestRpcRequest, GuestRpcResponse, Inventory, Load, QUERY_FANOUT,
-    Update, replica_holders,
+    SignedInventory, Update, replica_holders,
 };
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
@@ -75,7 +77,7 @@ pub struct NodeGuests {
 pub(super) struct RemoteInventories {
     node: Arc<Node>,
     membership: Arc<Membership>,
-    replicator: Arc<InventoryReplicator>,
+    pub(super) replicator: Arc<InventoryReplicator>,
     change_count: watch::Sender<u64>,
     entries: Mutex<BTreeMap<NodeId, RemoteNodeEntry>>,
     /// Signalled whenever the first attempt to fetch a node's inventory finishes.
@@ -92,8 +94,13 @@ struct RemoteNodeEntry {
     /// The deadline until which callers wait for the first fetch of this node's inventory. `None`
     /// once that fetch has finished.
     first_attempt_deadline: Option<Instant>,
-    /// The polling task, and whether the node was offline when the task was started.
-    task: Option<(AbortOnDropHandle<()>, bool)>,
+    task: Option<PollTask>,
+}
+
+struct PollTask {
+    _handle: AbortOnDropHandle<()>,
+    /// Whether the node was offline when the task was started. It then asks only the replicas.
+    was_offline: bool,
 }
 
 #[derive(Clone)]
@@ -123,23 +130,22 @@ impl RemoteInventories {
         replicator: Arc<InventoryReplicator>,
         change_count: watch::Sender<u64>,
     ) -> Self {
-        let (entries, settling, begun) = Default::default();
         Self {
             node,
             membership,
             replicator,
             change_count,
-            entries,
-            first_attempt_done: settling,
-            watch_started: begun,
+            entries: Mutex::default(),
+            first_attempt_done: watch::Sender::new(()),
+            watch_started: Notify::new(),
             first_poll_permits: Semaphore::new(CONCURRENT_FIRST_POLLS_MAX),
         }
     }
 
     /// Watches these nodes, and waits until each has responded once or timed out.
     pub(super) async fn wait_for_first_responses(self: &Arc<Self>, nodes: &[NodeId]) {
-        let mut settling = self.first_attempt_done.subscribe();
-        let latest = Instant::now() + FIRST_RESPONSE_WAIT;
+        let mut attempts = self.first_attempt_done.subscribe();
+        let deadline = Instant::now() + FIRST_RESPONSE_WAIT;
         self.watch_nodes(nodes);
         loop {
             let until = {
@@ -147,7 +153,7 @@ impl RemoteInventories {
                 nodes.iter().filter_map(|node| entries.get(node)?.first_attempt_deadline).max()
             };
             let Some(until) = until else { return };
-            if timeout_at(until.min(latest), settling.changed()).await.is_err() {
+            if timeout_at(until.min(deadline), attempts.changed()).await.is_err() {
                 return;
             }
         }
@@ -168,27 +174,22 @@ impl RemoteInventories {
         for node in nodes {
             let Some(entry) = entries.get(node) else { continue };
             let Some(copy) = entry.copy.clone() else { continue };
+            let mut current_at_ms = copy.current_at_ms;
+            if entry.is_live {
+                current_at_ms = current_at_ms.max(self.last_seen_ms(statuses.get(node)));
+            }
+            let mut age = Duration::from_millis(now.wall_ms.saturating_sub(current_at_ms));
             // Gossiped node metadata includes the inventory's digest. If it matches, the cached
             // inventory was still current when the metadata was published.
-            let vital = vitals.get(node).filter(|metadata| {
-                metadata.vitals.guests.is_some_and(|summary| summary.digest == copy.digest)
-            });
-            let true_ms = if entry.is_live {
-                self.last_seen_ms(statuses.get(node)).max(copy.current_at_ms)
-            } else {
-                copy.current_at_ms
-            };
-            let age = Duration::from_millis(now.wall_ms.saturating_sub(true_ms));
-            let age = vital.map_or(age, |vital| vital.age().min(age));
+            if let Some(metadata) = vitals.get(node)
+                && metadata.vitals.guests.is_some_and(|summary| summary.digest == copy.digest)
+            {
+                age = age.min(metadata.age());
+            }
+
             let is_current = entry.is_live && !is_offline(statuses.get(node));
-            cached.insert(
-                *node,
-                NodeGuests {
-                    inventory: copy.inventory,
-                    loads: copy.loads,
-                    age: (!is_current).then_some(age),
-                },
-            );
+            let age = if is_current { None } else { Some(age) };
+            cached.insert(*node, NodeGuests { inventory: copy.inventory, loads: copy.loads, age });
         }
         cached
     }
@@ -214,7 +215,7 @@ impl RemoteInventories {
     /// Polls a watched node again immediately. Subsequent callers wait for the new response.
     pub(super) fn refresh(self: &Arc<Self>, node: NodeId) {
         self.update_entry(node, |entry| {
-            if matches!(entry.task, Some((_, false))) {
+            if entry.task.as_ref().is_some_and(|task| !task.was_offline) {
                 self.spawn_poll_task(node, entry, false);
             }
         });
@@ -241,7 +242,7 @@ impl RemoteInventories {
                 } else if entry
                     .task
                     .as_ref()
-                    .is_some_and(|(_, was_away)| *was_away != is_offline(status))
+                    .is_some_and(|task| task.was_offline != is_offline(status))
                 {
                     self.restart_polling(*node, entry, status);
                 }
@@ -260,14 +261,14 @@ impl RemoteInventories {
         let now = Instant::now();
         let mut entries = self.lock_entries();
         for node in nodes.iter().filter(|node| **node != self.membership.me) {
-            let blank = RemoteNodeEntry {
+            let new_entry = RemoteNodeEntry {
                 copy: None,
                 is_live: false,
                 last_query: now,
                 first_attempt_deadline: None,
                 task: None,
             };
-            let entry = entries.entry(*node).or_insert(blank);
+            let entry = entries.entry(*node).or_insert(new_entry);
             entry.last_query = now;
             if entry.task.is_none() {
                 self.restart_polling(*node, entry, statuses.get(node));
@@ -295,24 +296,27 @@ impl RemoteInventories {
         was_offline: bool,
     ) {
         let task = spawn(self.clone().poll_loop(node, was_offline));
-        entry.task = Some((AbortOnDropHandle::new(task), was_offline));
+        entry.task = Some(PollTask { _handle: AbortOnDropHandle::new(task), was_offline });
         entry.first_attempt_deadline = Some(Instant::now() + FIRST_RESPONSE_WAIT);
     }
 
     /// Marks a node's inventory as no longer live. It was current until the node was last seen.
     fn mark_stale(&self, entry: &mut RemoteNodeEntry, status: Option<&MemberStatus>) {
-        if let (true, Some(copy)) = (std::mem::take(&mut entry.is_live), &mut entry.copy) {
+        let was_live = std::mem::take(&mut entry.is_live);
+        if was_live && let Some(copy) = &mut entry.copy {
             copy.current_at_ms = copy.current_at_ms.max(self.last_seen_ms(status));
             self.notify_change(&copy.inventory);
         }
     }
 
+    /// Long-polls a node for as long as it responds, and asks its replicas whenever it does not.
     async fn poll_loop(self: Arc<Self>, node: NodeId, was_offline: bool) {
         let mut failures = 0;
         loop {
             let mut is_long_poll = false;
             while !was_offline && let Some(bytes) = self.poll_once(node, is_long_poll).await {
-                (is_long_poll, failures) = (true, 0);
+                is_long_poll = true;
+                failures = 0;
                 self.finish_first_attempt(node);
                 sleep(PAUSE + Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND)).await;
             }
@@ -320,7 +324,9 @@ impl RemoteInventories {
             self.update_entry(node, |entry| self.mark_stale(entry, status.as_ref()));
             let is_known = self.fetch_from_replicas(node).await.is_some();
             self.finish_first_attempt(node);
-            sleep(RETRY.wait(if was_offline && is_known { u32::MAX } else { failures })).await;
+            // The copy of an offline node's inventory does not change, so it is refreshed rarely.
+            let backoff_step = if was_offline && is_known { u32::MAX } else { failures };
+            sleep(RETRY.wait(backoff_step)).await;
             failures = failures.saturating_add(1);
         }
     }
@@ -330,17 +336,20 @@ impl RemoteInventories {
         let before = self.lock_entries().get(&node)?.copy.clone();
         let digest = before.as_ref().map(|cached| cached.digest);
         let sample = before.as_ref().map_or(0, |cached| cached.sample);
-        let rpc_request = GuestRpcRequest::Look { digest, sample, waits: is_long_poll };
-        let mut pending_response = std::pin::pin!(self.send_request(
-            node,
-            &rpc_request,
-            if is_long_poll { LONG_POLL_TIMEOUT + RESPONSE_TIMEOUT } else { RESPONSE_TIMEOUT }
-        ));
+        let request = GuestRpcRequest::Look { digest, sample, waits: is_long_poll };
+        let wait = if is_long_poll { LONG_POLL_TIMEOUT } else { Duration::ZERO };
+        let mut exchange = pin!(self.send_request(node, &request, wait + RESPONSE_TIMEOUT));
+
+        // A slow node gives up its permit, so that it does not delay the first polls of others.
         let permit = if is_long_poll { None } else { self.first_poll_permits.acquire().await.ok() };
-        let early = timeout(PERMIT_HOLD_MAX, &mut pending_response).await;
+        let early_response = timeout(PERMIT_HOLD_MAX, &mut exchange).await;
         drop(permit);
-        let answer = if let Ok(answer) = early { answer } else { pending_response.await };
-        let (GuestRpcResponse::Seen { digest, update, sample, loads }, bytes) = answer? else {
+        let (response, bytes) = match early_response {
+            Ok(response) => response?,
+            Err(_) => exchange.await?,
+        };
+
+        let GuestRpcResponse::Seen { digest, update, sample, loads } = response else {
             return None;
         };
         let inventory = match (update, &before) {
@@ -349,28 +358,24 @@ impl RemoteInventories {
             (Update::Same, Some(before)) => before.inventory.clone(),
             _ => return None,
         };
-        let loads = match loads {
-            Some(loads) => loads.into_iter().take(inventory.guests.len()).collect(),
-            None => inventory
+        let loads = match (loads, &before) {
+            (Some(loads), _) => loads.into_iter().take(inventory.guests.len()).collect(),
+            (None, Some(before)) => inventory
                 .guests
                 .iter()
-                .map(|guest| {
-                    before.as_ref().and_then(|before| before.load_of(guest)).unwrap_or_default()
-                })
+                .map(|guest| before.load_of(guest).unwrap_or_default())
                 .collect(),
+            (None, None) => vec![Load::default(); inventory.guests.len()].into(),
         };
-        let copy = CachedInventory {
-            inventory,
-            digest,
-            loads,
-            sample,
-            current_at_ms: self.node.now().wall_ms,
-        };
+
+        let current_at_ms = self.node.now().wall_ms;
+        let copy = CachedInventory { inventory, digest, loads, sample, current_at_ms };
         self.update_entry(node, |entry| {
             if !entry.is_live || before.is_none_or(|before| before.digest != digest) {
                 self.notify_change(&copy.inventory);
             }
-            (entry.copy, entry.is_live) = (Some(copy), true);
+            entry.copy = Some(copy);
+            entry.is_live = true;
         });
         Some(bytes)
     }
@@ -378,67 +383,65 @@ impl RemoteInventories {
     /// Fetches a node's inventory from the other nodes that store copies of it, and caches the
     /// newest copy with a valid signature.
     async fn fetch_from_replicas(&self, node: NodeId) -> Option<()> {
-        let rpc_request = GuestRpcRequest::Recall(node);
-        let me = self.membership.me;
-        let others = replica_holders(
-            node,
-            self.membership.members.alive().into_iter().chain([me]),
-            QUERY_FANOUT,
-        );
-        let requests: FuturesUnordered<_> = others
-            .into_iter()
-            .filter(|node| *node != me)
-            .map(|node| self.send_request(node, &rpc_request, REPLICA_TIMEOUT))
-            .collect();
-        let answers =
-            requests.collect::<Vec<_>>().await.into_iter().filter_map(|answer| match answer? {
-                (GuestRpcResponse::Recalled(kept), _) => kept,
-                _ => None,
-            });
-        let mut all: Vec<_> = answers
-            .chain(self.replicator.stored_inventory(node))
-            .filter(|(copy, _)| copy.node == node)
-            .collect();
-        all.sort_by_key(|(signed, age_ms)| (std::cmp::Reverse(signed.edition), *age_ms));
-        let opened = all.iter().find_map(|(signed, age)| {
-            Some((signed.open(self.membership.datacenter)?, signed, age))
-        });
-        let (inventory, signed, age_ms) = opened?;
-        let true_ms = self.node.now().wall_ms.saturating_sub(*age_ms);
+        let mut copies = self.collect_copies(node).await;
+        copies.sort_by_key(|(signed, age_ms)| (Reverse(signed.edition), *age_ms));
+        let (inventory, signed, age_ms) = copies.iter().find_map(|(signed, age_ms)| {
+            Some((signed.open(self.membership.datacenter)?, signed, age_ms))
+        })?;
+
+        let current_at_ms = self.node.now().wall_ms.saturating_sub(*age_ms);
         self.update_entry(node, |entry| match &mut entry.copy {
             Some(copy) if copy.digest == signed.digest => {
-                copy.current_at_ms = copy.current_at_ms.max(true_ms)
+                copy.current_at_ms = copy.current_at_ms.max(current_at_ms)
             }
             Some(copy) if copy.current_at_ms >= signed.at_ms => {}
             copy => {
                 self.notify_change(&inventory);
-                let inventory = Arc::new(inventory);
-                let digest = signed.digest;
                 *copy = Some(CachedInventory {
-                    inventory,
-                    digest,
+                    inventory: Arc::new(inventory),
+                    digest: signed.digest,
                     loads: Arc::default(),
                     sample: 0,
-                    current_at_ms: true_ms,
+                    current_at_ms,
                 });
             }
         });
         Some(())
     }
 
+    /// Returns the copies of a node's inventory that its replicas and this node store, each with its
+    /// age in milliseconds.
+    async fn collect_copies(&self, node: NodeId) -> Vec<(Box<SignedInventory>, u64)> {
+        let request = GuestRpcRequest::Recall(node);
+        let me = self.membership.me;
+        let members = self.membership.members.alive().into_iter().chain([me]);
+        let holders =
+            replica_holders(node, members, QUERY_FANOUT).into_iter().filter(|holder| *holder != me);
+        let mut requests: FuturesUnordered<_> =
+            holders.map(|holder| self.send_request(holder, &request, REPLICA_TIMEOUT)).collect();
+
+        let mut copies = Vec::new();
+        while let Some(response) = requests.next().await {
+            if let Some((GuestRpcResponse::Recalled(copy), _)) = response {
+                copies.extend(copy);
+            }
+        }
+        copies.extend(self.replicator.stored_inventory(node));
+        copies.retain(|(copy, _)| copy.node == node);
+        copies
+    }
+
+    /// Returns the response and its size in bytes, or `None` after any failure.
     async fn send_request(
         &self,
         node: NodeId,
-        rpc_request: &GuestRpcRequest,
+        request: &GuestRpcRequest,
         time_limit: Duration,
     ) -> Option<(GuestRpcResponse, usize)> {
-        let rpc_request = rpc_request.encode();
-        let answer = timeout(
-            time_limit,
-            self.membership.mesh.dial_and_request(node, StreamKind::Guests, &rpc_request),
-        );
-        let answer = answer.await.ok()?.ok()?;
-        Some((GuestRpcResponse::decode(&answer).ok()?, answer.len()))
+        let request = request.encode();
+        let exchange = self.membership.mesh.dial_and_request(node, StreamKind::Guests, &request);
+        let response = timeout(time_limit, exchange).await.ok()?.ok()?;
+        Some((GuestRpcResponse::decode(&response).ok()?, response.len()))
     }
 
     fn finish_first_attempt(&self, node: NodeId) {
@@ -460,13 +463,15 @@ impl RemoteInventories {
     /// Returns when a node was last seen, in Unix milliseconds, or 0 if never.
     fn last_seen_ms(&self, status: Option<&MemberStatus>) -> u64 {
         let now = self.node.now();
+        let Some(status) = status else { return 0 };
+        let mut last_seen = status.heard;
         // This node rarely receives messages directly from most members. If a member went offline,
         // estimate its last activity from the time at which the failure was detected.
-        let missed = status.filter(|status| status.was_alive && is_offline(Some(status)));
-        let missed = missed.map(|status| status.since.saturating_sub(DETECTION_DELAY));
-        let heard = status.and_then(|status| status.heard).max(missed);
-        let silent = heard.map(|heard| now.mono.saturating_sub(heard));
-        silent.map_or(0, |silent| now.wall_ms.saturating_sub(silent.as_millis() as u64))
+        if status.was_alive && is_offline(Some(status)) {
+            last_seen = last_seen.max(Some(status.since.saturating_sub(DETECTION_DELAY)));
+        }
+        let Some(last_seen) = last_seen else { return 0 };
+        now.wall_ms.saturating_sub(now.mono.saturating_sub(last_seen).as_millis() as u64)
     }
 
     fn update_entry(&self, node: NodeId, change: impl FnOnce(&mut RemoteNodeEntry)) {

@@ -1,5 +1,8 @@
 //! Inventory replication: stores the inventories of a few other nodes, and sends this node's
-//! inventory to its replicas.
+//! inventory to its replicas, so that its guests can be shown while it is offline.
+//!
+//! [`InventoryPlacement`] decides what to offer to whom in each round. An offer carries only a
+//! digest, unless the replica lacks that inventory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -51,7 +54,7 @@ pub(super) struct InventoryReplicator {
     stored: Mutex<BTreeMap<NodeId, StoredInventory>>,
     /// Whether the stored inventories have changed since the last save.
     is_unsaved: AtomicBool,
-    unsaved: Notify,
+    save_requested: Notify,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -69,11 +72,18 @@ impl InventoryReplicator {
     pub(super) fn new(
         node: Arc<Node>,
         membership: Arc<Membership>,
-        own: watch::Receiver<LocalGuests>,
+        local_guests: watch::Receiver<LocalGuests>,
         cache: FileCache,
     ) -> Self {
-        let (stored, is_unsaved, unsaved) = Default::default();
-        Self { node, membership, local_guests: own, cache, stored, is_unsaved, unsaved }
+        Self {
+            node,
+            membership,
+            local_guests,
+            cache,
+            stored: Mutex::default(),
+            is_unsaved: AtomicBool::new(false),
+            save_requested: Notify::new(),
+        }
     }
 
     /// Stores an inventory that a member offers. Returns whether it, or a newer one, is now stored.
@@ -95,18 +105,20 @@ impl InventoryReplicator {
             return true;
         }
         let others = stored.values().filter(|old| old.inventory.node != node);
-        if others.map(|old| old.inventory.size_bytes()).sum::<usize>() + inventory.size_bytes()
-            > STORED_BYTES_MAX
-        {
+        let used_bytes: usize = others.map(|old| old.inventory.size_bytes()).sum();
+        if used_bytes + inventory.size_bytes() > STORED_BYTES_MAX {
             return false;
         }
+
         let true_ms = self.node.now().wall_ms.saturating_sub(age_ms);
         let has_guests = !opened.guests.is_empty();
         let digest = inventory.digest;
         let old = stored.insert(node, StoredInventory { inventory, true_ms, has_guests });
-        if old.map_or(has_guests, |old| {
-            old.inventory.digest != digest && (has_guests || old.has_guests)
-        }) {
+        let changes_file = match old {
+            Some(old) => old.inventory.digest != digest && (has_guests || old.has_guests),
+            None => has_guests,
+        };
+        if changes_file {
             self.mark_unsaved();
         }
         true
@@ -140,23 +152,24 @@ impl InventoryReplicator {
                 self.lock_stored().entry(stored.inventory.node).or_insert(stored);
             }
         }
-        let saving = async {
-            loop {
-                while !self.is_unsaved.load(Ordering::Relaxed) {
-                    self.unsaved.notified().await;
-                }
-                sleep(SAVE_AFTER).await;
-                let saved = self.nodes_with_guests();
-                self.save().await;
-                let new_inventory = async {
-                    while self.nodes_with_guests().is_subset(&saved) {
-                        self.unsaved.notified().await;
-                    }
-                };
-                let _ = timeout(SAVE_INTERVAL, new_inventory).await;
+        tokio::join!(self.run_replication_rounds(), self.save_on_change());
+    }
+
+    async fn save_on_change(&self) {
+        loop {
+            while !self.is_unsaved.load(Ordering::Relaxed) {
+                self.save_requested.notified().await;
             }
-        };
-        tokio::join!(self.run_replication_rounds(), saving);
+            sleep(SAVE_AFTER).await;
+            let saved = self.nodes_with_guests();
+            self.save().await;
+            let new_inventory = async {
+                while self.nodes_with_guests().is_subset(&saved) {
+                    self.save_requested.notified().await;
+                }
+            };
+            let _ = timeout(SAVE_INTERVAL, new_inventory).await;
+        }
     }
 
     /// Saves the stored inventories if they have changed.
@@ -170,9 +183,9 @@ impl InventoryReplicator {
 
     /// Sends this node's inventory to its replicas immediately.
     pub(super) async fn push_own_inventory(&self) {
-        let own = self.local_guests.borrow().clone();
-        let holding = HeldInventory { node: self.membership.me, digest: own.summary.digest };
-        if own.shared_summary().is_some() {
+        let local = self.local_guests.borrow().clone();
+        let holding = HeldInventory { node: self.membership.me, digest: local.summary.digest };
+        if local.shared_summary().is_some() {
             let holders =
                 replica_holders(holding.node, self.online_members().into_keys(), REPLICA_COUNT);
             join_all(holders.into_iter().map(|to| self.push_inventory(to, holding))).await;
@@ -188,13 +201,13 @@ impl InventoryReplicator {
 
     async fn run_replication_rounds(self: &Arc<Self>) {
         let me = self.membership.me;
-        let mut own = self.local_guests.clone();
+        let mut local_guests = self.local_guests.clone();
         let wait = first_wait(self.membership.roster().others(me).count(), &mut rand::rng());
         sleep(wait).await;
         // Watch the event counter to learn when a member goes online or offline: each such change
         // produces an event.
         let mut events = self.node.events().watch_count();
-        let mut keeping = InventoryPlacement::new(me);
+        let mut placement = InventoryPlacement::new(me);
         let mut in_flight = JoinSet::new();
         let mut joins = JoinDebounce::default();
         loop {
@@ -203,26 +216,26 @@ impl InventoryReplicator {
             let now = self.node.now().mono;
             let alive = self.online_members();
             self.prune_inventories(&alive);
-            let own_digest = own.borrow().complete_digest();
+            let own_digest = local_guests.borrow().complete_digest();
             let mut holdings = Vec::new();
             for StoredInventory { inventory, .. } in self.lock_stored().values() {
                 holdings.push(HeldInventory { node: inventory.node, digest: inventory.digest });
             }
             holdings.extend(own_digest.map(|digest| HeldInventory { node: me, digest }));
 
-            for offer in keeping.offers(now, &holdings, &alive) {
-                let keeper = self.clone();
-                in_flight.spawn(async move { (offer, keeper.send_offer(offer).await) });
+            for offer in placement.offers(now, &holdings, &alive) {
+                let replicator = self.clone();
+                in_flight.spawn(async move { (offer, replicator.send_offer(offer).await) });
             }
-            let wait = keeping
+            let wait = placement
                 .deadline()
                 .map_or(ROUND_INTERVAL_MAX, |at| at.saturating_sub(now).min(ROUND_INTERVAL_MAX));
             tokio::select! {
                 () = sleep(wait) => {}
                 Ok(()) = events.changed() => {}
-                true = async { own.wait_for(|own| own.complete_digest() != own_digest).await.is_ok() } => {}
-                Some(Ok((offer, keeps))) = in_flight.join_next() => {
-                    keeping.on_offer_result(self.node.now().mono, offer, keeps);
+                true = async { local_guests.wait_for(|local| local.complete_digest() != own_digest).await.is_ok() } => {}
+                Some(Ok((offer, is_stored))) = in_flight.join_next() => {
+                    placement.on_offer_result(self.node.now().mono, offer, is_stored);
                     continue;
                 }
             }
@@ -237,24 +250,19 @@ impl InventoryReplicator {
         &self,
         Offer { to, holding: HeldInventory { node, digest }, is_whole }: Offer,
     ) -> Option<bool> {
-        let request = match is_whole {
-            true => {
-                let (inventory, age_ms) = if node == self.membership.me {
-                    (self.sign_own_inventory(), 0)
-                } else {
-                    self.stored_inventory(node)?
-                };
-                GuestRpcRequest::Keep { inventory, age_ms }
-            }
-            false => GuestRpcRequest::Renew { node, digest },
+        let request = if !is_whole {
+            GuestRpcRequest::Renew { node, digest }
+        } else if node == self.membership.me {
+            GuestRpcRequest::Keep { inventory: self.sign_own_inventory(), age_ms: 0 }
+        } else {
+            let (inventory, age_ms) = self.stored_inventory(node)?;
+            GuestRpcRequest::Keep { inventory, age_ms }
         };
         let request = request.encode();
-        let answer = timeout(
-            RESPONSE_TIMEOUT,
-            self.membership.mesh.dial_and_request(to, StreamKind::Guests, &request),
-        );
-        match GuestRpcResponse::decode(&answer.await.ok()?.ok()?).ok()? {
-            GuestRpcResponse::Keeps(keeps) => Some(keeps),
+        let exchange = self.membership.mesh.dial_and_request(to, StreamKind::Guests, &request);
+        let response = timeout(RESPONSE_TIMEOUT, exchange).await.ok()?.ok()?;
+        match GuestRpcResponse::decode(&response).ok()? {
+            GuestRpcResponse::Keeps(is_stored) => Some(is_stored),
             _ => None,
         }
     }
@@ -263,13 +271,10 @@ impl InventoryReplicator {
         let now = self.node.now();
         let inventory = self.local_guests.borrow().inventory.clone();
         let edition = (self.node.boot(), now.mono.as_micros() as u64);
-        Box::new(SignedInventory::new(
-            self.node.key(),
-            self.membership.datacenter,
-            edition,
-            now.wall_ms,
-            &inventory,
-        ))
+        let datacenter = self.membership.datacenter;
+        let signed =
+            SignedInventory::new(self.node.key(), datacenter, edition, now.wall_ms, &inventory);
+        Box::new(signed)
     }
 
     /// Drops the stored inventories of former members, and of online nodes for which this node is
@@ -293,29 +298,26 @@ impl InventoryReplicator {
     /// suspected of failure are included, because a suspicion resolves within seconds and should
     /// not change where inventories are replicated.
     fn online_members(&self) -> BTreeMap<NodeId, u64> {
-        let standings = self.membership.members.statuses();
+        let statuses = self.membership.members.statuses();
         let roster = self.membership.roster();
-        let alive = standings
-            .iter()
-            .filter(|(_, status)| matches!(status.state, State::Alive | State::Suspect));
-        alive
-            .filter(|(node, _)| roster.is_current(node))
-            .map(|(node, status)| (*node, status.boot.unwrap_or(0)))
-            .collect()
+        let mut online = BTreeMap::new();
+        for (node, status) in statuses.iter() {
+            if matches!(status.state, State::Alive | State::Suspect) && roster.is_current(node) {
+                online.insert(*node, status.boot.unwrap_or(0));
+            }
+        }
+        online
     }
 
     /// Returns the nodes whose inventories belong in the file.
     fn nodes_with_guests(&self) -> BTreeSet<NodeId> {
-        self.lock_stored()
-            .iter()
-            .filter(|(_, stored)| stored.has_guests)
-            .map(|(node, _)| *node)
-            .collect()
+        let stored = self.lock_stored();
+        stored.iter().filter(|(_, stored)| stored.has_guests).map(|(node, _)| *node).collect()
     }
 
     fn mark_unsaved(&self) {
         self.is_unsaved.store(true, Ordering::Relaxed);
-        self.unsaved.notify_one();
+        self.save_requested.notify_one();
     }
 
     fn lock_stored(&self) -> MutexGuard<'_, BTreeMap<NodeId, StoredInventory>> {

@@ -61,11 +61,11 @@ pub(super) async fn serve_guest_requests(
                 bucket: Mutex::new(TokenBucket::full(RATE_LIMIT, now)),
             })
         });
-        let has_one = limits.with_bucket(|left| {
-            left.refill(RATE_LIMIT, now);
-            left.take()
+        let has_token = limits.with_bucket(|bucket| {
+            bucket.refill(RATE_LIMIT, now);
+            bucket.take()
         });
-        let (true, Ok(permit)) = (has_one, limits.permits.clone().try_acquire_owned()) else {
+        let (true, Ok(permit)) = (has_token, limits.permits.clone().try_acquire_owned()) else {
             session.refuse_as_busy();
             continue;
         };
@@ -87,12 +87,12 @@ async fn handle_session(
     history: &GuestHistory,
     replicator: &InventoryReplicator,
 ) -> Option<()> {
-    let bytes = read_frame(&mut recv, StreamKind::Guests.frame_bytes_max());
-    let bytes = timeout(TRANSFER_TIMEOUT, bytes).await.ok()?.ok()??;
-    limits.with_bucket(|left| left.take_with_debt(bytes.len() / BYTES_PER_TOKEN));
-    let answer = match GuestRpcRequest::decode(&bytes) {
+    let read = read_frame(&mut recv, StreamKind::Guests.frame_bytes_max());
+    let bytes = timeout(TRANSFER_TIMEOUT, read).await.ok()?.ok()??;
+    limits.with_bucket(|bucket| bucket.take_with_debt(bytes.len() / BYTES_PER_TOKEN));
+    let response = match GuestRpcRequest::decode(&bytes) {
         Ok(GuestRpcRequest::Look { digest, sample, waits: is_long_poll }) => tokio::select! {
-            answer = poll_inventory(local_guests, digest, sample, is_long_poll) => answer,
+            response = poll_inventory(local_guests, digest, sample, is_long_poll) => response,
             _ = send.stopped() => return None,
         },
         Ok(GuestRpcRequest::Detail(guest)) => {
@@ -112,12 +112,10 @@ async fn handle_session(
         }
         Err(_) => return None,
     };
-    let answer = answer.encode();
-    limits.with_bucket(|left| left.take_with_debt(answer.len() / BYTES_PER_TOKEN));
-    timeout(TRANSFER_TIMEOUT, write_response(&mut send, StreamKind::Guests, &answer))
-        .await
-        .ok()?
-        .ok()
+    let response = response.encode();
+    limits.with_bucket(|bucket| bucket.take_with_debt(response.len() / BYTES_PER_TOKEN));
+    let write = write_response(&mut send, StreamKind::Guests, &response);
+    timeout(TRANSFER_TIMEOUT, write).await.ok()?.ok()
 }
 
 async fn poll_inventory(
@@ -128,18 +126,20 @@ async fn poll_inventory(
 ) -> GuestRpcResponse {
     let initial = LocalGuests::wait_ready(&local_guests).await;
     if is_long_poll {
-        let news = local_guests
+        let change = local_guests
             .wait_for(|local| Some(local.summary.digest) != digest || local.sample != sample);
-        let _ = timeout(LONG_POLL_TIMEOUT, news).await;
+        let _ = timeout(LONG_POLL_TIMEOUT, change).await;
     }
-    let now = local_guests.borrow().clone();
-    let earlier =
-        [Some((initial.summary.digest, initial.inventory)), initial.before].into_iter().flatten();
-    let update = match earlier.into_iter().find(|(known, _)| Some(*known) == digest) {
-        _ if Some(now.summary.digest) == digest => Update::Same,
-        Some((_, before)) => Update::Delta(now.inventory.delta_since(&before)),
-        None => Update::Whole((*now.inventory).clone()),
+    let current = local_guests.borrow().clone();
+    // A delta needs the inventory that the peer has: that at the poll's start, or its predecessor.
+    let mut bases = [(initial.summary.digest, initial.inventory)].into_iter().chain(initial.before);
+    let update = if Some(current.summary.digest) == digest {
+        Update::Same
+    } else if let Some((_, base)) = bases.find(|(base_digest, _)| Some(*base_digest) == digest) {
+        Update::Delta(current.inventory.delta_since(&base))
+    } else {
+        Update::Whole((*current.inventory).clone())
     };
-    let loads = (now.sample != sample).then(|| now.loads.to_vec());
-    GuestRpcResponse::Seen { digest: now.summary.digest, update, sample: now.sample, loads }
+    let loads = (current.sample != sample).then(|| current.loads.to_vec());
+    GuestRpcResponse::Seen { digest: current.summary.digest, update, sample: current.sample, loads }
 }

@@ -1,6 +1,7 @@
 //! Samples the load and addresses of running guests from the host.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_engines::{Neighbours, Usage, network_of, usage_of};
@@ -27,16 +28,17 @@ struct Sample {
 }
 
 impl Samples {
-    /// Takes new samples of all running guests if `of_all` is set, otherwise only of those that
+    /// Takes new samples of all running guests if `covers_all` is set, otherwise only of those that
     /// have just started. Blocks on file reads.
-    pub(super) fn resample(mut self, inventory: &Inventory, of_all: bool) -> Self {
+    pub(super) fn resample(mut self, inventory: &Inventory, covers_all: bool) -> Self {
         let neighbours = Neighbours::read();
         let mut samples = Self::default();
         for guest in inventory.guests.iter().filter(|guest| !guest.state.is_off()) {
             let key = guest.full_key();
             let sample = match self.0.remove(&key).filter(|before| before.pid == guest.pid) {
                 Some(before)
-                    if (!of_all && !before.is_first) || before.at.elapsed() < CPU_INTERVAL_MIN =>
+                    if (!covers_all && !before.is_first)
+                        || before.at.elapsed() < CPU_INTERVAL_MIN =>
                 {
                     before
                 }
@@ -49,13 +51,14 @@ impl Samples {
 
     /// Returns whether any running guest has no load measurement yet.
     pub(super) fn is_incomplete(&self, inventory: &Inventory) -> bool {
-        let lacks =
-            |guest: &Guest| self.sample_of_guest(guest).is_none_or(|sample| sample.is_first);
-        inventory.guests.iter().any(|guest| !guest.state.is_off() && lacks(guest))
+        let mut running = inventory.guests.iter().filter(|guest| !guest.state.is_off());
+        running.any(|guest| self.sample_of_guest(guest).is_none_or(|sample| sample.is_first))
     }
 
-    pub(super) fn load_of_guest(&self, guest: &Guest) -> Load {
-        self.sample_of_guest(guest).map(|sample| sample.load).unwrap_or_default()
+    /// Returns the load of each guest, in the order of the inventory.
+    pub(super) fn loads(&self, inventory: &Inventory) -> Arc<[Load]> {
+        let samples = inventory.guests.iter().map(|guest| self.sample_of_guest(guest));
+        samples.map(|sample| sample.map(|sample| sample.load).unwrap_or_default()).collect()
     }
 
     pub(super) fn networks(&self) -> BTreeMap<GuestKey, Network> {

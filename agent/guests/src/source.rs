@@ -12,6 +12,8 @@ use peerage_types::backoff::Backoff;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
+use super::dispatch::configured_path;
+
 /// Backoff after the privileged helper refuses a request. It is needed because each request starts
 /// a helper process. The wait ends early if the helper's files change.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(600));
@@ -26,14 +28,14 @@ pub(super) async fn watch_engine(
     collector: mpsc::Sender<(Source, Report)>,
 ) {
     let (reports, mut report_rx) = mpsc::channel(1);
-    let passing = async {
+    let forwarding = async {
         while let Some(report) = report_rx.recv().await {
             collector.send((site.source, report)).await.ok()?;
         }
         Some(())
     };
     tokio::select! {
-        _ = passing => {}
+        _ = forwarding => {}
         _ = watch_with_fallback(&site, &helper, &reports) => {}
     }
 }
@@ -47,9 +49,8 @@ async fn watch_with_fallback(
     let mut refusals = 0;
     loop {
         let denied = engines::watch(site, reports).await?;
-        let files = modification_times(&paths);
-        match helper.watch_guests(site.source, site.is_configured.then(|| site.place.clone())).await
-        {
+        let mtimes = modification_times(&paths);
+        match helper.watch_guests(site.source, configured_path(site)).await {
             Ok(mut helper_reports) => {
                 let mut has_listed = false;
                 while let Some(report) = helper_reports.next().await {
@@ -69,11 +70,14 @@ async fn watch_with_fallback(
                 reports.send(Report::Trouble { health: Health::Denied, why }).await.ok()?;
             }
         }
-        let retry = Instant::now() + RETRY.wait(refusals);
-        while Instant::now() < retry && modification_times(&paths) == files {
-            sleep(POLL_INTERVAL.min(retry - Instant::now())).await;
+
+        // Root may allow the engine meanwhile, which changes one of the helper's files.
+        let retry_at = Instant::now() + RETRY.wait(refusals);
+        while Instant::now() < retry_at && modification_times(&paths) == mtimes {
+            sleep(POLL_INTERVAL.min(retry_at - Instant::now())).await;
         }
-        refusals = if modification_times(&paths) == files { refusals.saturating_add(1) } else { 0 };
+        refusals =
+            if modification_times(&paths) == mtimes { refusals.saturating_add(1) } else { 0 };
     }
 }
 

@@ -44,7 +44,7 @@ const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(30);
 #[derive(Clone, Default)]
 pub(super) struct VmStatisticsPoller {
     latest: watch::Sender<Option<(Instant, Vec<VmStatistics>)>>,
-    wanted: Arc<Notify>,
+    reading_requested: Arc<Notify>,
 }
 
 impl VmStatisticsPoller {
@@ -61,7 +61,7 @@ impl VmStatisticsPoller {
         let mut changes = self.latest.subscribe();
         let is_current = changes.borrow().as_ref().is_some_and(|(at, _)| at.elapsed() < INTERVAL);
         if !is_current {
-            self.wanted.notify_one();
+            self.reading_requested.notify_one();
             // After the timeout, the previous reading is the best there is.
             let _ = timeout(REFRESH_WAIT, changes.changed()).await;
         }
@@ -76,10 +76,10 @@ impl VmStatisticsPoller {
             *state == State::Running
                 && !latest.iter().any(|vm| vm.name == *name && vm.rates.is_some())
         });
-        let site = guests.sites.iter().find(|site| site.source.engine == Engine::Libvirt);
-        let Some(site) = site.filter(|_| has_silent_vm) else {
+        if !has_silent_vm {
             return Vec::new();
-        };
+        }
+        let Some(site) = guests.libvirt_site() else { return Vec::new() };
 
         match timeout(READ_TIMEOUT, find_unresponsive_domains(site, UNRESPONSIVE_AFTER)).await {
             Ok(Ok(uuids)) => uuids,
@@ -94,27 +94,27 @@ impl VmStatisticsPoller {
         let mut readings = JoinSet::new();
         let mut known_vms = Vec::new();
         let mut last_start = Instant::now();
-        let mut is_wanted = false;
+        let mut is_requested = false;
         loop {
             let guests = local_guests.borrow_and_update().clone();
-            let site = guests.sites.iter().find(|site| site.source.engine == Engine::Libvirt);
+            let site = guests.libvirt_site();
             let vms = libvirt_vms(&guests);
             let is_any_on = vms.iter().any(|(_, state)| !state.is_off());
-            is_wanted |= vms != known_vms;
+            is_requested |= vms != known_vms;
             known_vms = vms;
 
             let may_read = site.is_some() && !known_vms.is_empty() && readings.len() < READINGS_MAX;
-            let due = last_start + if is_wanted { INTERVAL_MIN } else { INTERVAL };
+            let due = last_start + if is_requested { INTERVAL_MIN } else { INTERVAL };
             tokio::select! {
                 changed = local_guests.changed() => if changed.is_err() { return },
-                () = self.wanted.notified() => is_wanted = true,
-                () = sleep_until(due), if may_read && (is_wanted || is_any_on) => {
+                () = self.reading_requested.notified() => is_requested = true,
+                () = sleep_until(due), if may_read && (is_requested || is_any_on) => {
                     let Some(site) = site.cloned() else { continue };
                     let started = Instant::now();
                     let now_s = node.now().wall_ms / 1000;
                     readings.spawn(async move { (started, read_domain_statistics(&site, now_s).await) });
                     last_start = started;
-                    is_wanted = false;
+                    is_requested = false;
                 }
                 Some(Ok((started, reading))) = readings.join_next() => {
                     if started.elapsed() < READ_TIMEOUT {
@@ -192,6 +192,7 @@ impl TransferMeter {
             cards: domain.cards.clone()?,
         };
         let previous = self.previous.take().filter(|previous| previous.run == current.run);
+        // The reading is kept even if there is no earlier one to compare it with.
         let current = self.previous.insert(current);
         let previous = previous?;
 

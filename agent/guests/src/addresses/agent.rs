@@ -65,9 +65,9 @@ pub(crate) async fn poll_guest_agents(
 ) -> Option<()> {
     let mut vms = BTreeMap::<String, PolledVm>::new();
     loop {
-        let LocalGuests { inventory, sites, .. } = local_guests.borrow_and_update().clone();
-        let site = sites.iter().find(|site| site.source.engine == Engine::Libvirt);
-        let guests: &[Guest] = if site.is_some() { inventory.guests.as_slice() } else { &[] };
+        let local = local_guests.borrow_and_update().clone();
+        let site = local.libvirt_site();
+        let guests: &[Guest] = if site.is_some() { &local.inventory.guests } else { &[] };
         let now = Instant::now();
 
         let ended_ids = track_running_vms(&mut vms, guests, now);

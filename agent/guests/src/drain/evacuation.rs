@@ -14,7 +14,7 @@ use peerage_jobs::JobContext;
 use peerage_node::membership::Membership;
 use peerage_types::id::NodeId;
 
-use super::request::{Drain, drain_step, write_maintenance_edit};
+use super::request::{Drain, drain_step};
 use crate::Guests;
 
 /// Maximum number of migrations that a drain attempts for one VM, each to a different node.
@@ -222,11 +222,11 @@ impl Evacuation<'_> {
             let record =
                 MovedGuest { moved: guest.full_key(), name: guest.name.clone(), to: target };
             let edit = record.edit(&self.membership.me);
-            if let Err(error) = write_maintenance_edit(drain, edit).await {
+            if let Err(error) = drain.record(edit).await {
                 return Departure::Failed(error.message);
             }
 
-            match self.migrator.migrate(guest, target, &requester(drain), is_stopped).await {
+            match self.migrator.migrate(guest, target, &drain.requester(), is_stopped).await {
                 Ok(()) => {
                     let node = self.assign(guest, target);
                     return Departure::Moved(format!("it was migrated to {}", node));
@@ -276,12 +276,11 @@ impl Evacuation<'_> {
             self.guests.refresh(*host);
         }
         let reports = self.guests.fetch_guests(hosts).await;
-        let mut holders = Vec::new();
-        for (host, report) in &reports {
-            if report.inventory.guest(&guest.moved).is_some() {
-                holders.push(*host);
-            }
-        }
+        let holders: Vec<NodeId> = reports
+            .iter()
+            .filter(|(_, report)| report.inventory.guest(&guest.moved).is_some())
+            .map(|(host, _)| *host)
+            .collect();
         if holders.contains(&self.membership.me) {
             return None;
         }
@@ -324,12 +323,12 @@ impl Evacuation<'_> {
         job: &JobContext,
         on_failure: StepOutcome,
     ) -> Vec<DrainStep> {
-        let absent = self.absent_guests().await;
-        let by = requester(drain);
-        let total = absent.len() as u64;
+        let absent_guests = self.absent_guests().await;
+        let by = drain.requester();
+        let total = absent_guests.len() as u64;
 
         let mut steps = Vec::new();
-        for (number, (guest, host)) in (1..).zip(absent) {
+        for (number, (guest, host)) in (1..).zip(absent_guests) {
             job.set_progress(number - 1, total);
             job.report(&format!("bringing back guest {number} of {total}"));
             let fetched = tokio::select! {
@@ -361,9 +360,4 @@ impl Evacuation<'_> {
 /// Extends the message of a guest that is stopped or left instead.
 pub(crate) fn not_migrated(message: &str, why: &str) -> String {
     format!("{message}; it cannot be migrated: {why}")
-}
-
-/// Describes who has asked for the migrations of a drain or a resume.
-fn requester(drain: &Drain) -> String {
-    format!("{}, for the maintenance,", drain.by)
 }

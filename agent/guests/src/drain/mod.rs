@@ -2,6 +2,10 @@
 //!
 //! Each guest is recorded in the replica before it is stopped, so a drain can be interrupted at any
 //! point and a resume still starts every guest that it stopped.
+//!
+//! The node's maintenance goes through the [`Phase`]s `Draining`, `Drained` and `Resuming`, and then
+//! ends. It is `Incomplete` after a step has failed, after the agent has stopped halfway, or once a
+//! guest runs on the drained node. `evacuation` migrates the guests that need not be stopped.
 
 pub(crate) mod evacuation;
 pub(crate) mod request;
@@ -14,7 +18,7 @@ use peerage_api::guests::{DrainReport, DrainStep, Powered, StepOutcome};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::Actor;
 use peerage_inventory::{
-    ASLEEP, Action, DrainedGuest, GuestKey, Health, Maintenance, Phase, Source,
+    ASLEEP, Action, DrainedGuest, Guest, GuestKey, Maintenance, Phase, Source,
     UNFINISHED_MIGRATION, plan, vm_index,
 };
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter, Jobs};
@@ -27,9 +31,9 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use self::evacuation::{Departure, Evacuation, Migrator, not_migrated};
-use self::request::{Drain, drain_step, write_maintenance_edit};
+use self::request::{Drain, drain_step};
 use super::Guests;
-use super::local::{InventoryStage, LocalGuests};
+use super::local::{InventoryStage, LocalGuests, is_healthy};
 use super::power::{Power, PowerRequest, cancelled_error};
 
 const GONE: &str = "the guest no longer exists, so it was not started; resume the node again to \
@@ -38,8 +42,8 @@ const GONE: &str = "the guest no longer exists, so it was not started; resume th
 const CANCEL_EFFECT: &str = "the task ends after the current guest; if guests are left, the node \
      stays in maintenance until `peerage node resume`";
 const CANCELLED: &str = "the task was cancelled before this guest's turn";
-
-const MODIFY_NODE: Privilege = Privilege::NodeModify;
+const INTERRUPTED: &str = "the drain was interrupted, because the node was resumed";
+const NO_LONGER_RUNNING: &str = "the guest has stopped or left this node in the meantime";
 
 /// Maximum number of resumes that wait for their turn.
 const WAITING_RESUMES_MAX: usize = 8;
@@ -59,13 +63,13 @@ pub struct Drains {
 impl Drains {
     pub(super) fn new(
         node: Arc<Node>,
-        own: watch::Receiver<LocalGuests>,
+        local_guests: watch::Receiver<LocalGuests>,
         power: Arc<Power>,
         jobs: Jobs,
     ) -> Self {
         Self {
             node,
-            local_guests: own,
+            local_guests,
             power,
             jobs,
             lock: Arc::default(),
@@ -115,8 +119,7 @@ impl Drains {
             steps.push(drain_step(&guest.full_key(), &guest.name, StepOutcome::Planned, effect));
         }
         for (guest, why) in &plan.leaves {
-            let why = (*why).to_owned();
-            steps.push(drain_step(&guest.full_key(), &guest.name, StepOutcome::Left, why));
+            steps.push(drain_step(&guest.full_key(), &guest.name, StepOutcome::Left, *why));
         }
         self.build_report(membership, steps, plan.unseen)
     }
@@ -126,12 +129,7 @@ impl Drains {
         let marks = membership.marks();
         let stopped = marks.stopped(&membership.me).iter().rev();
         let steps = stopped.map(|stopped| {
-            drain_step(
-                &stopped.guest,
-                &stopped.name,
-                StepOutcome::Planned,
-                "it is started".to_owned(),
-            )
+            drain_step(&stopped.guest, &stopped.name, StepOutcome::Planned, "it is started")
         });
         self.build_report(membership, steps.collect(), Vec::new())
     }
@@ -140,44 +138,29 @@ impl Drains {
     pub fn awaited_engine(&self, membership: &Membership) -> Option<Source> {
         let marks = membership.marks();
         let inventory = self.local_guests.borrow().inventory.clone();
-        let stopped = marks.stopped(&membership.me).iter();
-        let mut sources =
-            stopped.map(|stopped| Source { engine: stopped.guest.engine, user: stopped.user });
-        sources.find(|source| {
-            inventory.status(*source).is_none_or(|status| status.health != Health::Ok)
-        })
+        let mut sources = marks.stopped(&membership.me).iter().map(source_of);
+        sources.find(|source| !is_healthy(&inventory, *source))
     }
 
-    /// Puts the node into maintenance, and returns the lock guard for [`drain`](Self::drain).
+    /// Puts the node into maintenance, and returns the lock guard for [`Self::drain_with`].
     ///
     /// # Errors
     /// If a drain or resume is in progress, or the maintenance state cannot be written.
     pub async fn begin(&self, drain: &Drain) -> Result<OwnedMutexGuard<()>, ApiError> {
         let guard = self.lock.clone().try_lock_owned().map_err(|_| {
-            ApiError::new(
-                ErrorCode::Refused,
-                format!("{} is being drained or resumed", self.node.name()),
-            )
-            .hint("wait for it to finish, or interrupt a drain with `peerage node resume`")
+            let message = format!("{} is being drained or resumed", self.node.name());
+            ApiError::new(ErrorCode::Refused, message)
+                .hint("wait for it to finish, or interrupt a drain with `peerage node resume`")
         })?;
         self.enter_phase(drain, Phase::Draining).await?;
         Ok(guard)
     }
 
-    /// Stops the guests of a plan in order. Continues after a guest that fails to stop.
+    /// Stops the guests of a plan in order, for a rollout. Continues after a guest that fails to stop.
+    /// If `migrating` is given, its VMs are migrated where possible.
     ///
     /// # Errors
     /// If a guest cannot be recorded; it is then not stopped.
-    pub async fn drain(
-        &self,
-        drain: &Drain,
-        plan: DrainReport,
-        guard: OwnedMutexGuard<()>,
-    ) -> Result<DrainReport, ApiError> {
-        self.drain_with(drain, plan, guard, None).await
-    }
-
-    /// Like [`drain`](Self::drain). If `migrating` is given, its VMs are migrated where possible.
     pub async fn drain_with(
         &self,
         drain: &Drain,
@@ -190,7 +173,7 @@ impl Drains {
         job.complete(report.map(to_completion))
     }
 
-    /// Like [`drain`](Self::drain), but in the background and not as part of a rollout.
+    /// Like [`Self::drain_with`], but in the background and not as part of a rollout.
     pub fn start_drain(
         self: &Arc<Self>,
         drain: Drain,
@@ -199,11 +182,10 @@ impl Drains {
         migrating: Option<Guests>,
     ) -> JobWaiter<DrainReport> {
         let drains = self.clone();
-        self.jobs.start(self.job_spec("node.drain", MODIFY_NODE, &drain), |job| async move {
-            drains
-                .stop_guests(&drain, plan, guard, migrating.as_ref(), &job)
-                .await
-                .map(to_completion)
+        let spec = self.job_spec("node.drain", Privilege::NodeModify, &drain);
+        self.jobs.start(spec, |job| async move {
+            let report = drains.stop_guests(&drain, plan, guard, migrating.as_ref(), &job).await;
+            report.map(to_completion)
         })
     }
 
@@ -228,79 +210,92 @@ impl Drains {
         if let Some(evacuation) = &mut evacuation {
             evacuation.promise(&steps).await;
         }
+
+        // A paused VM can migrate even though the plan would not stop it.
         let planned = Vec::from_iter(steps.iter_mut().filter(|step| {
             step.outcome == StepOutcome::Planned
-                || evacuation.as_ref().is_some_and(|all| all.movable(step).is_some())
+                || evacuation.as_ref().is_some_and(|evacuation| evacuation.movable(step).is_some())
         }));
         let total = planned.len() as u64;
         for (number, step) in (1..).zip(planned) {
             job.set_progress(number - 1, total);
             let marks = membership.marks();
-            let guest = GuestKey { engine: step.engine, key: step.key.clone() };
-            let now = self
-                .local_guests
-                .borrow()
-                .inventory
-                .guest(&guest)
-                .filter(|guest| !guest.state.is_off())
-                .cloned();
-            (step.outcome, step.message) = if self.is_resume_waiting()
-                || marks.maintenance(&membership.me).is_none()
-            {
-                (
-                    StepOutcome::Failed,
-                    "the drain was interrupted, because the node was resumed".to_owned(),
-                )
-            } else if now.is_none() {
-                (
-                    StepOutcome::Left,
-                    "the guest has stopped or left this node in the meantime".to_owned(),
-                )
-            } else if job.is_cancelled() {
-                (StepOutcome::Failed, CANCELLED.to_owned())
-            } else {
-                let mut obstacle = None;
-                if let Some((vm, evacuation)) = evacuation
-                    .as_mut()
-                    .and_then(|evacuation| Some((evacuation.movable(step)?, evacuation)))
-                {
-                    job.report(&format!("migrating guest {number} of {total}"));
+            let key = GuestKey { engine: step.engine, key: step.key.clone() };
+            let guest = self.local_guests.borrow().inventory.guest(&key).cloned();
 
-                    let is_stopped = || job.is_cancelled() || self.is_resume_waiting();
-                    match evacuation.send(drain, &vm, &is_stopped).await {
-                        Departure::Impossible(why) if step.outcome == StepOutcome::Planned => {
-                            obstacle = Some(why)
-                        }
-                        departure => {
-                            departure.describe(step);
-                            continue;
-                        }
+            if self.is_resume_waiting() || marks.maintenance(&membership.me).is_none() {
+                set_outcome(step, StepOutcome::Failed, INTERRUPTED);
+                continue;
+            }
+            let Some(guest) = guest.filter(|guest| !guest.state.is_off()) else {
+                set_outcome(step, StepOutcome::Left, NO_LONGER_RUNNING);
+                continue;
+            };
+            if job.is_cancelled() {
+                set_outcome(step, StepOutcome::Failed, CANCELLED);
+                continue;
+            }
+
+            // Migrate the guest if possible. It is stopped instead only if no node can take it.
+            let mut obstacle = None;
+            if let Some(evacuation) = &mut evacuation
+                && let Some(vm) = evacuation.movable(step)
+            {
+                job.report(&format!("migrating guest {number} of {total}"));
+                let is_stopped = || job.is_cancelled() || self.is_resume_waiting();
+                match evacuation.send(drain, &vm, &is_stopped).await {
+                    Departure::Impossible(why) if step.outcome == StepOutcome::Planned => {
+                        obstacle = Some(why)
+                    }
+                    departure => {
+                        departure.describe(step);
+                        continue;
                     }
                 }
-                job.report(&format!("stopping guest {number} of {total}"));
-                let turn = marks
-                    .stopped(&membership.me)
-                    .last()
-                    .map_or(0, |last| last.turn.saturating_add(1));
-                let stopped = DrainedGuest {
-                    turn,
-                    guest: guest.clone(),
-                    name: step.name.clone(),
-                    user: now.as_ref().and_then(|now| now.user),
-                };
-                write_maintenance_edit(drain, stopped.edit(&membership.me)).await?;
-                if now.is_some_and(|now| now.word == ASLEEP) {
-                    // If it does not wake, the stop fails and says so.
-                    let _ = self.perform_power_action(drain, guest.clone(), Action::Resume).await;
-                }
-                let (outcome, message) =
-                    step_outcome(self.perform_power_action(drain, guest, Action::Stop).await);
-                (outcome, obstacle.map_or(message.clone(), |why| not_migrated(&message, &why)))
-            };
-        }
+            }
 
-        let DrainReport { steps: left, mut unseen, .. } = self.plan_drain(membership).await;
-        let started = left
+            job.report(&format!("stopping guest {number} of {total}"));
+            let last_stopped = marks.stopped(&membership.me).last();
+            let turn = last_stopped.map_or(0, |last| last.turn.saturating_add(1));
+            self.stop_guest(drain, &guest, turn, step).await?;
+            if let Some(why) = obstacle {
+                step.message = not_migrated(&step.message, &why);
+            }
+        }
+        self.finish_drain(drain, steps).await
+    }
+
+    /// Records a guest with its `turn` in the order of stops, stops it, and updates its step.
+    async fn stop_guest(
+        &self,
+        drain: &Drain,
+        guest: &Guest,
+        turn: u32,
+        step: &mut DrainStep,
+    ) -> Result<(), ApiError> {
+        let key = guest.full_key();
+        // Write the record first, so that a resume starts the guest even after a crash.
+        let record =
+            DrainedGuest { turn, guest: key.clone(), name: step.name.clone(), user: guest.user };
+        drain.record(record.edit(&drain.membership.me)).await?;
+        if guest.word == ASLEEP {
+            // If it does not wake, the stop fails and says so.
+            let _ = self.perform_power_action(drain, &key, Action::Resume).await;
+        }
+        let result = self.perform_power_action(drain, &key, Action::Stop).await;
+        (step.outcome, step.message) = step_outcome(result);
+        Ok(())
+    }
+
+    /// Checks that no guest has started meanwhile, and records whether the drain is complete.
+    async fn finish_drain(
+        &self,
+        drain: &Drain,
+        steps: Vec<DrainStep>,
+    ) -> Result<DrainReport, ApiError> {
+        let membership = &drain.membership;
+        let DrainReport { steps: remaining, mut unseen, .. } = self.plan_drain(membership).await;
+        let started = remaining
             .iter()
             .filter(|step| step.outcome == StepOutcome::Planned && !has_failed(&steps, &step.key))
             .count();
@@ -310,53 +305,41 @@ impl Drains {
 
         let report = self.build_report(membership, steps, unseen);
         if report.maintenance.is_some() {
-            self.enter_phase(
-                drain,
-                if report.is_complete() { Phase::Drained } else { Phase::Incomplete },
-            )
-            .await?;
+            let phase = if report.is_complete() { Phase::Drained } else { Phase::Incomplete };
+            self.enter_phase(drain, phase).await?;
         }
+        // The report is built again, to show the new phase.
         Ok(self.build_report(membership, report.steps, report.unseen))
     }
 
-    /// Starts the stopped guests in reverse order, with their startup delays. Maintenance ends once
-    /// all of them run.
+    /// Starts the stopped guests in reverse order, with their startup delays, for a rollout.
+    /// Maintenance ends once all of them run. If `migrating` is given, its VMs are also brought back.
+    /// One that stays away still runs, so that is no failure.
     ///
     /// # Errors
     /// If the replica cannot be written.
-    pub async fn resume(&self, drain: &Drain) -> Result<DrainReport, ApiError> {
-        self.resume_with(drain, None).await
-    }
-
-    /// Like [`resume`](Self::resume). If `migrating` is given, its VMs are also brought back. One that
-    /// stays away still runs, so that is no failure.
     pub async fn resume_with(
         &self,
         drain: &Drain,
         migrating: Option<&Guests>,
     ) -> Result<DrainReport, ApiError> {
         let job = self.jobs.begin(self.job_spec("node.resume", Privilege::NodeRollout, drain));
-        let report =
-            self.start_guests(drain, migrating.map(|step| (step, StepOutcome::Left)), &job).await;
+        let report = self.start_guests(drain, migrating, StepOutcome::Left, &job).await;
         job.complete(report.map(to_completion))
     }
 
-    /// Like [`resume`](Self::resume), but in the background and not as part of a rollout.
+    /// Like [`Self::resume_with`], but in the background and not as part of a rollout.
     pub fn start_resume(
         self: &Arc<Self>,
         drain: Drain,
         migrating: Option<Guests>,
     ) -> JobWaiter<DrainReport> {
         let drains = self.clone();
-        self.jobs.start(self.job_spec("node.resume", MODIFY_NODE, &drain), |job| async move {
-            drains
-                .start_guests(
-                    &drain,
-                    migrating.as_ref().map(|step| (step, StepOutcome::Failed)),
-                    &job,
-                )
-                .await
-                .map(to_completion)
+        let spec = self.job_spec("node.resume", Privilege::NodeModify, &drain);
+        self.jobs.start(spec, |job| async move {
+            let report =
+                drains.start_guests(&drain, migrating.as_ref(), StepOutcome::Failed, &job).await;
+            report.map(to_completion)
         })
     }
 
@@ -376,11 +359,12 @@ impl Drains {
         }
     }
 
-    /// `migrating` also has the outcome for a VM that cannot be brought back.
+    /// Runs a resume. A VM that cannot be brought back gets the outcome `if_still_away`.
     async fn start_guests(
         &self,
         drain: &Drain,
-        migrating: Option<(&Guests, StepOutcome)>,
+        migrating: Option<&Guests>,
+        if_still_away: StepOutcome,
         job: &JobContext,
     ) -> Result<DrainReport, ApiError> {
         job.report(&drain.reason);
@@ -391,53 +375,73 @@ impl Drains {
             return Ok(self.build_report(membership, steps, Vec::new()));
         }
         self.enter_phase(drain, Phase::Resuming).await?;
+
         let mut delay = Duration::ZERO;
         let marks = membership.marks();
         let total = marks.stopped(&membership.me).len() as u64;
         for (number, stopped) in (1..).zip(marks.stopped(&membership.me).iter().rev()) {
             job.set_progress(number - 1, total);
+            // Wait for the startup delay of the previous guest.
             if timeout(delay, job.cancelled()).await.is_ok() {
-                let message = CANCELLED.to_owned();
-                steps.push(drain_step(&stopped.guest, &stopped.name, StepOutcome::Failed, message));
+                steps.push(drain_step(
+                    &stopped.guest,
+                    &stopped.name,
+                    StepOutcome::Failed,
+                    CANCELLED,
+                ));
                 continue;
             }
             job.report(&format!("starting guest {number} of {total}"));
-            let started =
-                self.perform_power_action(drain, stopped.guest.clone(), Action::Start).await;
-            let inventory = self.local_guests.borrow().inventory.clone();
-            let has_started = started.as_ref().is_ok_and(|result| result.changed);
-            let pve =
-                inventory.guest(&stopped.guest).and_then(|guest| guest.pve).filter(|_| has_started);
-            delay = pve.map_or(Duration::ZERO, |pve| pve.startup_delay());
-            let is_listed = inventory
-                .status(Source { engine: stopped.guest.engine, user: stopped.user })
-                .is_some_and(|status| status.health == Health::Ok);
-            let is_gone =
-                is_listed && started.as_ref().is_err_and(|error| error.code == ErrorCode::NotFound);
-            let (outcome, message) = match started {
-                _ if is_gone => (StepOutcome::Failed, explain_absence(membership, stopped).await),
-                Ok(powered) if powered.state.is_off() => {
-                    (StepOutcome::Failed, format!("it was started, but {}", powered.message))
-                }
-                started => step_outcome(started),
-            };
-            if outcome != StepOutcome::Failed || is_gone {
-                write_maintenance_edit(drain, stopped.end(&membership.me)).await?;
-            }
-            steps.push(drain_step(&stopped.guest, &stopped.name, outcome, message));
+            let (step, startup_delay) = self.start_guest(drain, stopped).await?;
+            steps.push(step);
+            delay = startup_delay;
         }
-        if let Some((guests, on_failure)) = migrating
+
+        if let Some(guests) = migrating
             && let Some(evacuation) = self.evacuation(guests, membership)
         {
-            steps.extend(evacuation.fetch_all(drain, job, on_failure).await);
+            steps.extend(evacuation.fetch_all(drain, job, if_still_away).await);
         }
         if steps.iter().any(|step| step.outcome == StepOutcome::Failed) {
             self.enter_phase(drain, Phase::Incomplete).await?;
         } else {
-            write_maintenance_edit(drain, Maintenance::end(&membership.me)).await?;
+            drain.record(Maintenance::end(&membership.me)).await?;
             self.emit_event(format!("is out of maintenance, by {}", drain.by));
         }
         Ok(self.build_report(membership, steps, Vec::new()))
+    }
+
+    /// Starts a guest that the drain has stopped. Returns its step, and how long the next guest waits.
+    async fn start_guest(
+        &self,
+        drain: &Drain,
+        stopped: &DrainedGuest,
+    ) -> Result<(DrainStep, Duration), ApiError> {
+        let result = self.perform_power_action(drain, &stopped.guest, Action::Start).await;
+        let inventory = self.local_guests.borrow().inventory.clone();
+        let mut delay = Duration::ZERO;
+        if result.as_ref().is_ok_and(|powered| powered.changed)
+            && let Some(pve) = inventory.guest(&stopped.guest).and_then(|guest| guest.pve)
+        {
+            delay = pve.startup_delay();
+        }
+
+        let is_gone = is_healthy(&inventory, source_of(stopped))
+            && result.as_ref().is_err_and(|error| error.code == ErrorCode::NotFound);
+        let (outcome, message) = match result {
+            _ if is_gone => {
+                (StepOutcome::Failed, explain_absence(&drain.membership, stopped).await)
+            }
+            Ok(powered) if powered.state.is_off() => {
+                (StepOutcome::Failed, format!("it was started, but {}", powered.message))
+            }
+            result => step_outcome(result),
+        };
+        // The record of a guest that has failed to start stays, so that the next resume tries again.
+        if outcome != StepOutcome::Failed || is_gone {
+            drain.record(stopped.end(&drain.membership.me)).await?;
+        }
+        Ok((drain_step(&stopped.guest, &stopped.name, outcome, message), delay))
     }
 
     /// Marks the maintenance as incomplete if the agent stopped during a drain or resume, and whenever
@@ -491,7 +495,7 @@ impl Drains {
         let before = membership.marks().maintenance(&membership.me).cloned();
         let maintenance =
             Maintenance::in_phase(before, phase, (by, reason), self.node.now().wall_ms);
-        write_maintenance_edit(drain, maintenance.edit(&membership.me)).await?;
+        drain.record(maintenance.edit(&membership.me)).await?;
         self.emit_event(format!("is in maintenance ({}), by {}", phase.as_str(), maintenance.by));
         Ok(())
     }
@@ -499,27 +503,17 @@ impl Drains {
     async fn perform_power_action(
         &self,
         drain: &Drain,
-        guest: GuestKey,
+        guest: &GuestKey,
         action: Action,
     ) -> Result<Powered, ApiError> {
-        let by = format!("{}, for the maintenance,", drain.by);
-        self.power
-            .perform_step(PowerRequest {
-                guest,
-                action,
-                timeout: drain.timeout,
-                operation: PowerRequest::new_id(),
-                by,
-            })
-            .await
+        let request = PowerRequest::new(guest.clone(), action, drain.requester());
+        self.power.perform_step(PowerRequest { timeout: drain.timeout, ..request }).await
     }
 
     fn emit_event(&self, message: String) {
         let name = self.node.name();
-        self.node.events().publish(
-            FeedEvent::local_observation("maintenance", &name, format!("{name} {message}")),
-            self.node.now().wall_ms,
-        );
+        let event = FeedEvent::local_observation("maintenance", &name, format!("{name} {message}"));
+        self.node.events().publish(event, self.node.now().wall_ms);
     }
 
     fn build_report(
@@ -531,6 +525,15 @@ impl Drains {
         let maintenance = membership.marks().maintenance(&membership.me).cloned();
         DrainReport { node: self.node.name(), maintenance, steps, unseen, ..DrainReport::default() }
     }
+}
+
+fn set_outcome(step: &mut DrainStep, outcome: StepOutcome, message: &str) {
+    step.outcome = outcome;
+    message.clone_into(&mut step.message);
+}
+
+fn source_of(stopped: &DrainedGuest) -> Source {
+    Source { engine: stopped.guest.engine, user: stopped.user }
 }
 
 fn has_failed(steps: &[DrainStep], key: &str) -> bool {
@@ -554,17 +557,15 @@ async fn explain_absence(membership: &Membership, stopped: &DrainedGuest) -> Str
 }
 
 fn to_completion(report: DrainReport) -> Completion<DrainReport> {
-    match report.is_complete() {
-        true => Completion::ok("", report),
-        false => Completion::failed(
-            "it is incomplete: `peerage task list --action guest` shows the guests",
-            report,
-        ),
+    if report.is_complete() {
+        return Completion::ok("", report);
     }
+    let summary = "it is incomplete: `peerage task list --action guest` shows the guests";
+    Completion::failed(summary, report)
 }
 
-fn step_outcome(done: Result<Powered, ApiError>) -> (StepOutcome, String) {
-    match done {
+fn step_outcome(result: Result<Powered, ApiError>) -> (StepOutcome, String) {
+    match result {
         Ok(powered) => (StepOutcome::Done, powered.message),
         Err(ApiError { message, hint: Some(hint), .. }) => {
             (StepOutcome::Failed, format!("{message}; {hint}"))

@@ -26,31 +26,37 @@ pub struct Drain {
     pub timeout: Option<Duration>,
 }
 
-pub(crate) async fn write_maintenance_edit(
-    drain: &Drain,
-    edit: (Path, Edit),
-) -> Result<(), ApiError> {
-    let written = drain
-        .membership
-        .replica
-        .transact(drain.actor.clone(), false, |_, _| Ok::<_, Infallible>(((), vec![edit])));
-    written.await.map(drop).map_err(|TransactionError::Failed(why)| {
-        ApiError::new(ErrorCode::Failed, format!("the maintenance state cannot be recorded: {why}"))
-            .hint("`peerage status` shows what is wrong with this node")
-    })
+impl Drain {
+    /// Writes a change of the maintenance state to the replica.
+    pub(crate) async fn record(&self, edit: (Path, Edit)) -> Result<(), ApiError> {
+        let wants_receipt = false;
+        let write = self.membership.replica.transact(self.actor.clone(), wants_receipt, |_, _| {
+            Ok::<_, Infallible>(((), vec![edit]))
+        });
+        write.await.map(drop).map_err(|TransactionError::Failed(why)| {
+            let message = format!("the maintenance state cannot be recorded: {why}");
+            ApiError::new(ErrorCode::Failed, message)
+                .hint("`peerage status` shows what is wrong with this node")
+        })
+    }
+
+    /// Names who has asked for the power actions and the migrations, for their events.
+    pub(crate) fn requester(&self) -> String {
+        format!("{}, for the maintenance,", self.by)
+    }
 }
 
 pub(crate) fn drain_step(
     guest: &GuestKey,
     name: &str,
     outcome: StepOutcome,
-    message: String,
+    message: impl Into<String>,
 ) -> DrainStep {
     DrainStep {
         engine: guest.engine,
         key: guest.key.clone(),
         name: name.to_owned(),
         outcome,
-        message,
+        message: message.into(),
     }
 }

@@ -6,9 +6,8 @@ use peerage_api::guests::engine_actions::ActionSpec;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_inventory::{Guest, GuestKey, State};
 use peerage_jobs::{Completion, JobSpec};
-use tokio::time::Instant;
 
-use super::{LISTING_LAG, Power, PowerRequest, check_not_migrating};
+use super::{LISTING_LAG, Power, PowerRequest, check_not_migrating, with_name};
 
 impl Power {
     /// Starts an engine action as a job, and returns the ID of its task.
@@ -55,8 +54,7 @@ impl Power {
 
         // The list may not show a start yet that has just ended.
         let key = guest.full_key();
-        let listed =
-            self.wait_until(Instant::now() + LISTING_LAG, |listed| listed.is_running(&key)).await;
+        let listed = self.wait_for(LISTING_LAG, |listed| listed.is_running(&key)).await;
         match listed.state_of(&key) {
             Some(State::Paused) => Err(ApiError::new(ErrorCode::Refused, "it is paused")
                 .hint(format!("resume it with `peerage guest resume {name}`"))),
@@ -87,8 +85,4 @@ impl Power {
         self.record_end(guest, &id, result.as_ref().map(|()| action.success));
         result
     }
-}
-
-fn with_name(error: ApiError, name: &str) -> ApiError {
-    ApiError { message: format!("{name}: {error}"), ..error }
 }

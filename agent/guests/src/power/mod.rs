@@ -18,13 +18,12 @@ use peerage_guest::vm::health::VmProblemKind;
 use peerage_guest::{GuestError, GuestOperation, GuestOutcome};
 use peerage_helper::HelperClient;
 use peerage_inventory::{
-    Action, Engine, Guest, GuestKey, Health, PowerOrder, PowerOutcome, PowerRequirement, Source,
-    State,
+    Action, Engine, Guest, GuestKey, PowerOrder, PowerOutcome, PowerRequirement, Source, State,
 };
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter, Jobs};
 use peerage_monitor_proto::tasks::TaskRecord;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
 pub use self::restart::PendingCheck;
 use self::restart::Restarts;
@@ -32,7 +31,7 @@ use super::cache::FileCache;
 use super::collector::CollectorRequest;
 use super::dispatch;
 use super::history::GuestHistory;
-use super::local::LocalGuests;
+use super::local::{LocalGuests, is_healthy};
 
 /// Maximum number of concurrent operations.
 const CONCURRENT_OPERATIONS_MAX: usize = 64;
@@ -80,6 +79,11 @@ pub struct PowerRequest {
 }
 
 impl PowerRequest {
+    /// Creates a request with a new operation id and the default timeout.
+    pub fn new(guest: GuestKey, action: Action, by: String) -> Self {
+        Self { guest, action, timeout: None, operation: Self::new_id(), by }
+    }
+
     /// Generates a random operation id.
     pub fn new_id() -> String {
         format!("{:016x}", rand::random::<u64>())
@@ -123,6 +127,14 @@ struct PowerOperation {
     job: JobWaiter<Powered>,
 }
 
+/// What a successful action has done.
+struct ActionEffect {
+    /// Whether the engine was called.
+    changed: bool,
+    /// Describes the guest's resulting state.
+    message: String,
+}
+
 impl Power {
     pub(super) fn new(
         local_guests: watch::Receiver<LocalGuests>,
@@ -132,8 +144,6 @@ impl Power {
         collector: mpsc::Sender<CollectorRequest>,
         jobs: Jobs,
     ) -> Self {
-        let (operations, file_lock, done, failed) = Default::default();
-        let permits = Arc::new(Semaphore::new(CONCURRENT_OPERATIONS_MAX));
         Self {
             local_guests,
             helper,
@@ -142,13 +152,13 @@ impl Power {
             history,
             collector,
             jobs,
-            operations,
-            permits,
+            operations: Mutex::default(),
+            permits: Arc::new(Semaphore::new(CONCURRENT_OPERATIONS_MAX)),
             stop_requests: watch::Sender::default(),
             frozen: watch::Sender::default(),
-            file_lock,
-            done,
-            failed,
+            file_lock: tokio::sync::Mutex::default(),
+            done: AtomicU64::new(0),
+            failed: AtomicU64::new(0),
         }
     }
 
@@ -260,16 +270,16 @@ impl Power {
             }
             None => {}
         }
+
         let permit = self.acquire_permit()?;
-        let oldest = operations
-            .iter()
-            .filter(|(_, operation)| operation.job.has_ended())
-            .min_by_key(|(_, operation)| operation.at_ms);
-        if let Some(oldest) =
-            oldest.map(|(key, _)| key.clone()).filter(|_| operations.len() >= REMEMBERED_MAX)
-        {
-            operations.remove(&oldest);
+        if operations.len() >= REMEMBERED_MAX {
+            let ended = operations.iter().filter(|(_, operation)| operation.job.has_ended());
+            if let Some((oldest, _)) = ended.min_by_key(|(_, operation)| operation.at_ms) {
+                let oldest = oldest.clone();
+                operations.remove(&oldest);
+            }
         }
+
         let guest = guest?;
         let action = request.action;
         let task = self.new_task(action.as_str(), &guest);
@@ -283,25 +293,23 @@ impl Power {
     /// Returns whether a stop or a kill of the same guest has arrived after `request`.
     fn has_later_stop(&self, request: &PowerRequest) -> bool {
         let operations = self.operations.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(own) = operations.get(&(request.guest.clone(), request.operation.clone())) else {
+        let Some(operation) = operations.get(&(request.guest.clone(), request.operation.clone()))
+        else {
             return false;
         };
         operations.iter().any(|((guest, _), other)| {
             *guest == request.guest
                 && matches!(other.action, Action::Stop | Action::Kill)
-                && other.begun > own.begun
+                && other.begun > operation.begun
         })
     }
 
     fn acquire_permit(&self) -> Result<OwnedSemaphorePermit, ApiError> {
         self.permits.clone().try_acquire_owned().map_err(|_| {
-            ApiError::new(
-                ErrorCode::Busy,
-                format!(
-                    "{CONCURRENT_OPERATIONS_MAX} guests of this node are being started or stopped"
-                ),
-            )
-            .hint("try again in a moment")
+            let message = format!(
+                "{CONCURRENT_OPERATIONS_MAX} guests of this node are being started or stopped"
+            );
+            ApiError::new(ErrorCode::Busy, message).hint("try again in a moment")
         })
     }
 
@@ -321,16 +329,11 @@ impl Power {
     }
 
     async fn find_guest(&self, key: &GuestKey) -> Result<Guest, ApiError> {
-        let mut local_guests = LocalGuests::wait_ready(&self.local_guests).await;
-        if local_guests.inventory.guest(key).is_none() {
-            local_guests = LocalGuests::wait_complete(&self.local_guests).await;
-        }
-        local_guests.inventory.guest(key).cloned().ok_or_else(|| {
-            ApiError::new(
-                ErrorCode::NotFound,
-                format!("{} has no guest {}", self.history.node.name(), key),
-            )
-            .hint("`peerage guest list` lists the guests")
+        let listed = LocalGuests::wait_for_guest(&self.local_guests, key).await;
+        listed.inventory.guest(key).cloned().ok_or_else(|| {
+            let message = format!("{} has no guest {}", self.history.node.name(), key);
+            ApiError::new(ErrorCode::NotFound, message)
+                .hint("`peerage guest list` lists the guests")
         })
     }
 
@@ -351,6 +354,7 @@ impl Power {
             let _permit = permit;
             self.run_operation(&guest, &request, &job, on_send).await
         });
+        // Until the action is sent, the operation notices a cancellation itself.
         let abandoned = async {
             cancelled.await;
             sent.await
@@ -365,6 +369,7 @@ impl Power {
         Ok(Completion::ok(powered.message.clone(), powered).stored())
     }
 
+    /// Executes an action, and records its request and its end in the guest's events.
     async fn run_operation(
         &self,
         guest: &Guest,
@@ -373,16 +378,13 @@ impl Power {
         on_send: oneshot::Sender<()>,
     ) -> PowerResult {
         let PowerRequest { action, operation, by, .. } = request;
-        self.history.record_power_step(
-            guest,
-            operation,
-            "asked",
-            &format!("{by} requested to {action} it"),
-        );
+        let text = format!("{by} requested to {action} it");
+        self.history.record_power_step(guest, operation, "asked", &text);
+
         let name = self.history.qualified_name(guest);
-        let mut done = self.execute_action(guest, request, job, on_send).await;
+        let mut result = self.execute_action(guest, request, job, on_send).await;
         // Incus and LXD know no templates, and only name the device that prevents the start.
-        if let Err(error) = &mut done
+        if let Err(error) = &mut result
             && error.code == ErrorCode::Failed
             && guest.engine == Engine::Incus
             && guest.word == TEMPLATE_STATUS
@@ -393,13 +395,14 @@ impl Power {
                 name = guest.name
             );
         }
-        self.record_end(guest, operation, done.as_ref().map(|(_, text)| text.as_str()));
-        let (changed, message) =
-            done.map_err(|error| ApiError { message: format!("{name}: {error}"), ..error })?;
-        let now = self.local_guests.borrow();
-        let state = match now.inventory.guest(&request.guest) {
-            Some(_) if !is_current(&now, guest) => State::Unknown,
-            now => now.map_or(State::Stopped, |guest| guest.state),
+        self.record_end(guest, operation, result.as_ref().map(|effect| effect.message.as_str()));
+        let ActionEffect { changed, message } = result.map_err(|error| with_name(error, &name))?;
+
+        let listed = self.local_guests.borrow();
+        let state = match listed.state_of(&request.guest) {
+            Some(state) if is_current(&listed, guest) => state,
+            Some(_) => State::Unknown,
+            None => State::Stopped,
         };
         Ok(Powered {
             operation: operation.clone(),
@@ -420,165 +423,142 @@ impl Power {
         Ok(())
     }
 
-    /// Performs the action. Returns whether the engine was called, and a message about the guest's
-    /// resulting state. Signals `on_send` when a cancellation can no longer prevent the action.
+    /// Performs the action, unless it is unnecessary or impossible. Signals `on_send` when a
+    /// cancellation can no longer prevent it.
     async fn execute_action(
         &self,
         guest: &Guest,
         request: &PowerRequest,
         job: &JobContext,
         on_send: oneshot::Sender<()>,
-    ) -> Result<(bool, String), ApiError> {
+    ) -> Result<ActionEffect, ApiError> {
+        let action = request.action;
         self.check_not_frozen(guest)?;
-        if request.action != Action::Kill {
+        if action != Action::Kill {
             check_not_migrating(guest)?;
         }
         self.persist_operation(guest, request).await?;
-        let action = request.action;
-        let engine = guest.engine;
         if matches!(action, Action::Stop | Action::Kill) {
             self.note_stop_request(request.guest.clone());
             self.restarts.cancel(&request.guest).await;
         }
+
         // Wait briefly before deciding that no action is needed: the engine's guest list lags
         // behind recent state changes.
-        let local_guests = self
-            .wait_until(Instant::now() + LISTING_LAG, |local_guests| {
-                requirement(local_guests, guest, request) == PowerRequirement::Engine
+        let listed = self
+            .wait_for(LISTING_LAG, |listed| {
+                requirement(listed, guest, request) == PowerRequirement::Engine
             })
             .await;
-        let before = local_guests.inventory.guest(&request.guest).unwrap_or(guest);
-        match requirement(&local_guests, guest, request) {
+        let before = listed.inventory.guest(&request.guest).unwrap_or(guest);
+        match requirement(&listed, guest, request) {
             PowerRequirement::Nothing => {
-                return Ok((false, format!("it is already {}", before.state)));
+                let message = format!("it is already {}", before.state);
+                return Ok(ActionEffect { changed: false, message });
             }
             PowerRequirement::Impossible(why) => {
                 return Err(ApiError::new(ErrorCode::Refused, why));
             }
-
             PowerRequirement::Engine => {}
         }
         let has_pending_changes = match action {
             Action::Restart => self.has_pending_changes(before).await,
             _ => Ok(false),
         };
+
         if job.is_cancelled() {
             return Err(cancelled_error());
         }
         let _ = on_send.send(());
-        if has_pending_changes == Ok(true) {
-            return Ok((true, self.power_cycle(before, request, job).await?));
-        }
+        let message = if has_pending_changes == Ok(true) {
+            self.power_cycle(before, request, job).await?
+        } else {
+            self.order_and_wait(&listed, guest, request, has_pending_changes.err(), job).await?
+        };
+        Ok(ActionEffect { changed: true, message })
+    }
+
+    /// Sends the action to the engine, waits for its effect, and describes that. `pending_error` is
+    /// why the pending changes of a guest that restarts are unknown.
+    async fn order_and_wait(
+        &self,
+        listed: &LocalGuests,
+        guest: &Guest,
+        request: &PowerRequest,
+        pending_error: Option<ApiError>,
+        job: &JobContext,
+    ) -> Result<String, ApiError> {
+        let action = request.action;
+        let engine = guest.engine;
+        let before = listed.inventory.guest(&request.guest).unwrap_or(guest);
         job.report(&format!("waiting for {engine} to {action} the guest"));
         let order = PowerOrder::new(before, action, request.timeout);
-        let allowed = order.response_timeout();
-        let given = HumanDuration(order.deadline());
+        let response_timeout = order.response_timeout();
+        let given = order.deadline();
         // Proxmox VE carries these out in the background, and the timeout covers only the shutdown.
         let is_deferred =
             before.is_ha_managed() || (engine == Engine::Pve && action == Action::Restart);
-        let deadline = Instant::now() + if is_deferred { allowed } else { order.deadline() };
-        let taken = timeout(allowed, self.send_order(&local_guests, order))
-            .await
-            .map_err(|_| self.no_answer_error(guest, given.0))??;
-        if taken == PowerOutcome::NoUnit {
+        let deadline = Instant::now() + if is_deferred { response_timeout } else { given };
+
+        let response = timeout(response_timeout, self.send_order(listed, order)).await;
+        let outcome = response.map_err(|_| self.no_answer_error(guest, given))??;
+        if outcome == PowerOutcome::NoUnit {
             let _ = self.collector.try_send(CollectorRequest::RemoveUnit(request.guest.clone()));
-            return Err(ApiError::new(
-                ErrorCode::NotFound,
-                "neither the container nor its unit exists any more",
-            ));
+            let message = "neither the container nor its unit exists any more";
+            return Err(ApiError::new(ErrorCode::NotFound, message));
         }
-        self.history.record_power_step(
-            before,
-            &request.operation,
-            "accepted",
-            &format!("{engine} has accepted the {action}"),
-        );
-        if taken == PowerOutcome::Untold {
-            let message = match has_pending_changes {
-                Ok(_) => {
-                    format!(
-                        "the reboot was requested; {engine} does not report whether it happened"
-                    )
-                }
-                Err(error) => format!(
-                    "only a reboot was requested, because its pending changes are unknown: {error}"
-                ),
-            };
-            return Ok((true, message));
+        let accepted = format!("{engine} has accepted the {action}");
+        self.history.record_power_step(before, &request.operation, "accepted", &accepted);
+        if outcome == PowerOutcome::Untold {
+            return Ok(describe_unconfirmed_reboot(engine, pending_error));
         }
 
-        let deadline = if taken == PowerOutcome::Begun {
-            deadline
-        } else {
-            Instant::now() + LISTING_UPDATE_TIMEOUT
+        // Unless the action has only begun, it is done, and just the listing has to follow.
+        let limit = match outcome {
+            PowerOutcome::Begun => deadline.saturating_duration_since(Instant::now()),
+            _ => LISTING_UPDATE_TIMEOUT,
         };
-        let local_guests = self
-            .wait_until(deadline, |listed| {
+        let listed = self
+            .wait_for(limit, |listed| {
                 action.has_taken_effect(before, listed.inventory.guest(&request.guest))
             })
             .await;
-        let now = local_guests.inventory.guest(&request.guest);
-        let is_seen = action.has_taken_effect(before, now);
-
+        let after = listed.inventory.guest(&request.guest);
+        let has_taken_effect = action.has_taken_effect(before, after);
         if action == Action::Resume && before.is_halted_by_error() {
             self.check_resumed(&request.guest).await?;
         }
-        if taken == PowerOutcome::Begun && !is_seen {
-            let state = now.map_or(State::Unknown, |now| now.state);
-            if before.is_ha_managed() && action != Action::Restart {
-                let message = format!(
-                    "the guest is still {state}, and Proxmox HA has yet to {action} it: {}",
-                    action.effect(before)
-                );
-                return Err(ApiError::new(ErrorCode::Failed, message)
-                    .hint("the request is still pending: see `ha-manager status` on that host"));
-            }
-            if action == Action::Restart && state.is_off() {
-                let message = format!("it has shut down, but {engine} has not started it again");
-                let hint = format!("`peerage guest start {}`", self.history.qualified_name(guest));
-                return Err(ApiError::new(ErrorCode::Failed, message).hint(hint));
-            }
-            let message = format!(
-                "the guest is still {state} {given} after {engine} asked it to {action}; it was \
-                 not forced"
-            );
-            let hint = format!(
-                "allow more time with --timeout, or force it to stop with `peerage guest kill {}`",
-                self.history.qualified_name(guest)
-            );
-            return Err(ApiError::new(ErrorCode::Failed, message).hint(hint));
+        if has_taken_effect {
+            return Ok(action.outcome(outcome, before, after));
         }
-        if !is_seen && !is_current(&local_guests, guest) {
-            return Ok((
-                true,
-                format!(
-                    "{engine} reports that the {action} is done; its list of guests has not \
-                     been updated yet"
-                ),
+
+        let name = self.history.qualified_name(guest);
+        let state = after.map_or(State::Unknown, |after| after.state);
+        if outcome == PowerOutcome::Begun {
+            return Err(unfinished_error(before, &name, action, state, HumanDuration(given)));
+        }
+        if !is_current(&listed, guest) {
+            return Ok(format!(
+                "{engine} reports that the {action} is done; its list of guests has not been \
+                 updated yet"
             ));
         }
-        let runs_on = now.is_some_and(|now| now.state == State::Running) && !is_seen;
-        if runs_on && matches!(action, Action::Stop | Action::Kill) {
+        if state == State::Running && matches!(action, Action::Stop | Action::Kill) {
             let message = format!(
-                "{engine} reports that the {action} is done, but still lists the guest as \
-                     running"
+                "{engine} reports that the {action} is done, but still lists the guest as running"
             );
-            return Err(ApiError::new(ErrorCode::Failed, message)
-                .hint(state_hint(&self.history.qualified_name(guest))));
+            return Err(ApiError::new(ErrorCode::Failed, message).hint(state_hint(&name)));
         }
-        Ok((true, action.outcome(taken, before, now)))
+        Ok(action.outcome(outcome, before, after))
     }
 
     /// Fails if a resumed guest is still halted by an error, or halts again at once.
     async fn check_resumed(&self, key: &GuestKey) -> Result<(), ApiError> {
         if key.engine == Engine::Pve {
-            self.wait_until(Instant::now() + PVE_STATUS_LAG, |listed| {
-                !listed.is_halted_by_error(key)
-            })
-            .await;
+            self.wait_for(PVE_STATUS_LAG, |listed| !listed.is_halted_by_error(key)).await;
         }
-        let deadline = Instant::now() + RESUME_CHECK_DELAY;
-        let listed = self.wait_until(deadline, |listed| listed.is_halted_by_error(key)).await;
+        let listed =
+            self.wait_for(RESUME_CHECK_DELAY, |listed| listed.is_halted_by_error(key)).await;
         if !listed.is_halted_by_error(key) {
             return Ok(());
         }
@@ -603,7 +583,7 @@ impl Power {
         let source = order.source;
         match self.send(local_guests, &GuestOperation::Power(order)).await? {
             GuestOutcome::Power(outcome) => Ok(outcome),
-            _ => Err(unexpected_error(source)),
+            _ => Err(engine_error(source, &GuestError::UnexpectedResponse.to_string())),
         }
     }
 
@@ -615,11 +595,8 @@ impl Power {
         operation: &GuestOperation,
     ) -> Result<GuestOutcome, ApiError> {
         let source = operation.source();
-        let site = local_guests
-            .sites
-            .iter()
-            .find(|site| site.source == source)
-            .ok_or_else(|| engine_error(source, "it is not installed"))?;
+        let site =
+            local_guests.site(source).ok_or_else(|| engine_error(source, "it is not installed"))?;
         dispatch::perform(&self.helper, site, operation).await.map_err(|error| match error {
             GuestError::NotAllowed(remedy) => {
                 let message = format!("this node may not start and stop the guests of {source}");
@@ -637,11 +614,11 @@ impl Power {
         guest: &Guest,
         request: &PowerRequest,
     ) -> Result<(), ApiError> {
-        let _turn = self.file_lock.lock().await;
+        let _lock = self.file_lock.lock().await;
         let now_ms = self.history.node.now().wall_ms;
-        let mut all: Vec<(GuestKey, String, u64)> = self.cache.read_items(OPERATIONS_FILE).await;
-        all.retain(|(.., at_ms)| now_ms.saturating_sub(*at_ms) < REMEMBERED_MS);
-        if all
+        let mut recent: Vec<(GuestKey, String, u64)> = self.cache.read_items(OPERATIONS_FILE).await;
+        recent.retain(|(.., at_ms)| now_ms.saturating_sub(*at_ms) < REMEMBERED_MS);
+        if recent
             .iter()
             .any(|(guest, operation, _)| *guest == request.guest && *operation == request.operation)
         {
@@ -650,21 +627,20 @@ impl Power {
             return Err(ApiError::new(ErrorCode::Failed, message)
                 .hint(state_hint(&self.history.qualified_name(guest))));
         }
-        all.push((request.guest.clone(), request.operation.clone(), now_ms));
-        self.cache
-            .write_items(OPERATIONS_FILE, all.split_off(all.len().saturating_sub(REMEMBERED_MAX)))
-            .await;
+        recent.push((request.guest.clone(), request.operation.clone(), now_ms));
+        let newest = recent.split_off(recent.len().saturating_sub(REMEMBERED_MAX));
+        self.cache.write_items(OPERATIONS_FILE, newest).await;
         Ok(())
     }
 
-    /// Waits until `is_wanted` holds or the deadline passes, and returns the snapshot.
-    async fn wait_until(
+    /// Waits up to `limit` until `is_wanted` holds, and returns the snapshot.
+    async fn wait_for(
         &self,
-        deadline: Instant,
+        limit: Duration,
         is_wanted: impl FnMut(&LocalGuests) -> bool,
     ) -> LocalGuests {
         let mut local_guests = self.local_guests.clone();
-        let _ = timeout_at(deadline, local_guests.wait_for(is_wanted)).await;
+        let _ = timeout(limit, local_guests.wait_for(is_wanted)).await;
         local_guests.borrow().clone()
     }
 }
@@ -679,10 +655,6 @@ fn state_hint(name: &str) -> String {
 
 fn engine_error(source: Source, why: &str) -> ApiError {
     ApiError::new(ErrorCode::Failed, format!("{source} reports: {why}"))
-}
-
-fn unexpected_error(source: Source) -> ApiError {
-    engine_error(source, &GuestError::UnexpectedResponse.to_string())
 }
 
 /// The helper refuses too, but the agent may have access to libvirt without it.
@@ -700,9 +672,55 @@ fn abandoned_error(name: &str, action: Action) -> ApiError {
     ApiError::new(ErrorCode::Failed, message).hint(state_hint(name))
 }
 
+fn describe_unconfirmed_reboot(engine: Engine, pending_error: Option<ApiError>) -> String {
+    match pending_error {
+        None => format!("the reboot was requested; {engine} does not report whether it happened"),
+        Some(error) => {
+            format!("only a reboot was requested, because its pending changes are unknown: {error}")
+        }
+    }
+}
+
+/// Returns the error for an action that has begun, and has left the guest in `state` after the time
+/// that it was `given`.
+fn unfinished_error(
+    before: &Guest,
+    name: &str,
+    action: Action,
+    state: State,
+    given: HumanDuration,
+) -> ApiError {
+    let engine = before.engine;
+    if before.is_ha_managed() && action != Action::Restart {
+        let message = format!(
+            "the guest is still {state}, and Proxmox HA has yet to {action} it: {}",
+            action.effect(before)
+        );
+        return ApiError::new(ErrorCode::Failed, message)
+            .hint("the request is still pending: see `ha-manager status` on that host");
+    }
+    if action == Action::Restart && state.is_off() {
+        let message = format!("it has shut down, but {engine} has not started it again");
+        let hint = format!("`peerage guest start {}`", name);
+        return ApiError::new(ErrorCode::Failed, message).hint(hint);
+    }
+    let message = format!(
+        "the guest is still {state} {given} after {engine} asked it to {action}; it was not forced"
+    );
+    let hint = format!(
+        "allow more time with --timeout, or force it to stop with `peerage guest kill {}`",
+        name
+    );
+    ApiError::new(ErrorCode::Failed, message).hint(hint)
+}
+
+fn with_name(error: ApiError, name: &str) -> ApiError {
+    ApiError { message: format!("{name}: {error}"), ..error }
+}
+
 /// Returns whether the listing of a guest's engine is up to date.
 fn is_current(local_guests: &LocalGuests, guest: &Guest) -> bool {
-    local_guests.inventory.status(guest.source()).is_some_and(|status| status.health == Health::Ok)
+    is_healthy(&local_guests.inventory, guest.source())
 }
 
 /// Returns what the request needs, given the guest's listed state. A stale state counts as unknown.

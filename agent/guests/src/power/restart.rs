@@ -15,7 +15,7 @@ use peerage_inventory::{Action, DEADLINE, Guest, GuestKey, PowerOrder, State};
 use peerage_jobs::{Completion, JobContext, JobSpec};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tracing::warn;
 
 use super::{FileCache, LISTING_UPDATE_TIMEOUT, LocalGuests, Power, PowerRequest};
@@ -59,9 +59,9 @@ struct RestartIntent {
 impl RestartIntent {
     /// Returns whether the VM is gone or off, or already runs in a new process.
     fn has_shut_down(&self, listed: &LocalGuests) -> bool {
-        let Some(now) = listed.inventory.guest(&self.guest) else { return true };
-        let has_new_pid = now.pid.zip(self.pid).is_some_and(|(new, old)| new != old);
-        now.state.is_off() || (now.state == State::Running && has_new_pid)
+        let Some(guest) = listed.inventory.guest(&self.guest) else { return true };
+        let has_new_pid = guest.pid.zip(self.pid).is_some_and(|(new, old)| new != old);
+        guest.state.is_off() || (guest.state == State::Running && has_new_pid)
     }
 
     /// Returns what remains of the shutdown's timeout, unless the intent has expired.
@@ -173,7 +173,7 @@ impl Power {
 
         job.report("it has pending changes, so it is shut down and started again");
         let result = async {
-            // Such a stop has found no intent to delete.
+            // A stop that has arrived before the intent was stored could not delete it.
             if self.has_later_stop(request) {
                 return Err(superseded_error());
             }
@@ -200,7 +200,7 @@ impl Power {
 
     async fn resume_restart(self: Arc<Self>, intent: RestartIntent) {
         let listed = self
-            .wait_until(Instant::now() + LISTING_TIMEOUT, |listed| {
+            .wait_for(LISTING_TIMEOUT, |listed| {
                 let guest = listed.inventory.guest(&intent.guest);
                 guest.is_some_and(|guest| super::is_current(listed, guest))
             })
@@ -240,8 +240,7 @@ impl Power {
         job: &JobContext,
     ) -> Result<String, ApiError> {
         let name = self.history.qualified_name(guest);
-        let shutdown =
-            self.wait_until(Instant::now() + limit, |listed| intent.has_shut_down(listed));
+        let shutdown = self.wait_for(limit, |listed| intent.has_shut_down(listed));
         let listed = tokio::select! {
             listed = shutdown => listed,
             () = self.restarts.wait_until_cancelled(intent) => return Err(superseded_error()),
@@ -252,17 +251,18 @@ impl Power {
         if !intent.has_shut_down(&listed) {
             return Err(shutdown_timeout_error(&name, intent.timeout));
         }
-        let Some(now) = listed.inventory.guest(&intent.guest) else {
+        let Some(current) = listed.inventory.guest(&intent.guest) else {
             return Err(ApiError::new(ErrorCode::NotFound, "it is no longer on this node"));
         };
 
         // Someone else may have started it already.
-        if now.state.is_off() {
+        if current.state.is_off() {
             job.report("it has shut down, and is being started");
-            self.send_step(now, Action::Start).await.map_err(|error| start_error(&name, &error))?;
+            self.send_step(current, Action::Start)
+                .await
+                .map_err(|error| start_error(&name, &error))?;
         }
-        let deadline = Instant::now() + LISTING_UPDATE_TIMEOUT;
-        self.wait_until(deadline, |listed| listed.is_running(&intent.guest)).await;
+        self.wait_for(LISTING_UPDATE_TIMEOUT, |listed| listed.is_running(&intent.guest)).await;
         Ok("it was shut down and started again, which has applied its pending changes".to_owned())
     }
 
