@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
+use peerage_api::ApiError;
 use peerage_api::guests::vms::CloudInitDetails;
-use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::Replica;
 use peerage_network::{Documents, bridge_names, read_documents};
 use serde_json::Value;
 
 use super::Vms;
+use super::worker::read_error;
 
 /// The files that name the host's DNS servers. The others have the upstream servers of a local
 /// systemd-resolved, NetworkManager or dnsmasq.
@@ -54,8 +55,7 @@ impl Vms {
             let roster = membership.roster();
             let read =
                 membership.replica.read(move |replica: &Replica| read_documents(replica, &roster));
-            let documents =
-                read.await.map_err(|error| ApiError::new(ErrorCode::Busy, error.to_string()))?;
+            let documents = read.await.map_err(read_error)?;
             if let Some(dns) = find_subnet_dns(&documents, bridge, &routes) {
                 return Ok(Some(dns));
             }

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use peerage_access_proto::{AuditStamp, Grant, Subject};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::ApiError;
 use peerage_backups::jobs::BackupRecord;
 use peerage_crdt::{Actor, Edit, Path, Replica};
 use peerage_guest::vm::VmId;
@@ -20,6 +20,7 @@ use peerage_types::id::{NodeId, PoolId};
 use tracing::warn;
 
 use super::Vms;
+use super::worker::failed;
 
 /// The replica cannot be written.
 #[derive(Debug, thiserror::Error)]
@@ -56,10 +57,7 @@ impl Vms {
             vm_hosts.edit(vm.as_str(), me, peer).into_iter().collect::<Edits>()
         });
         written.await.map_err(|why| {
-            ApiError::new(
-                ErrorCode::Failed,
-                format!("the VM's permissions cannot be extended to the target: {why}"),
-            )
+            failed(format!("the VM's permissions cannot be extended to the target: {why}"))
         })
     }
 
@@ -72,8 +70,7 @@ impl Vms {
             move |_: &Replica, views: &Views| views.access.move_guest_edits(me, &guest, Some(pool));
         commit_edits(&membership, decide).await.map_err(|why| {
             let message = format!("the VM exists, but cannot be added to its pool: {why}");
-            ApiError::new(ErrorCode::Failed, message)
-                .hint("an administrator can add it with `peerage pool add-guest`")
+            failed(message).hint("an administrator can add it with `peerage pool add-guest`")
         })
     }
 
@@ -92,9 +89,9 @@ impl Vms {
                 hosts.insert(host);
             }
         }
-        let labels = membership.marks();
+        let marks = membership.marks();
         for member in membership.roster().all() {
-            if !labels.tags_of_guest(&member.id, vm.engine(), vm.as_str()).is_empty() {
+            if !marks.tags_of_guest(&member.id, vm.engine(), vm.as_str()).is_empty() {
                 hosts.insert(member.id);
             }
         }
@@ -151,19 +148,19 @@ impl Vms {
         // If a migration has left a VM on two nodes, an operator removes one copy. The other copy
         // still needs the grants, tags and backup records.
         let access = membership.replica.views().borrow().access.clone();
-        let mut gone_everywhere = Vec::new();
+        let mut absent_everywhere = Vec::new();
         for guest in removed {
-            let mut others = access.pve_hosts().hosts_of(&me, guest.engine, &guest.key);
-            others.retain(|host| *host != me && membership.roster().is_current(host));
+            let mut other_hosts = access.pve_hosts().hosts_of(&me, guest.engine, &guest.key);
+            other_hosts.retain(|host| *host != me && membership.roster().is_current(host));
             // If a node does not answer, the recovery at the agent's next start asks again.
-            if self.presence_on(&others, &guest).await == Presence::Absent {
-                gone_everywhere.push(guest);
+            if self.presence_on(&other_hosts, &guest).await == Presence::Absent {
+                absent_everywhere.push(guest);
             }
         }
 
         let stamp = AuditStamp { by: me, actor: Actor::agent(), at_ms };
         let written = commit_edits(&membership, move |replica, views| {
-            removal_edits(replica, views, me, &gone_everywhere, &stamp)
+            removal_edits(replica, views, me, &absent_everywhere, &stamp)
         });
         written.await.map_err(IdentityError)
     }
@@ -225,7 +222,7 @@ fn removal_edits(
     removed: &[GuestKey],
     stamp: &AuditStamp,
 ) -> Edits {
-    let Views { access, marks: labels, .. } = views;
+    let Views { access, marks, .. } = views;
 
     // A VM can have grants and tags on each node that it has migrated between.
     let mut hosted_guests = Vec::new();
@@ -248,8 +245,8 @@ fn removal_edits(
         }
     }
     for (host, guest) in hosted_guests {
-        let tags_to_remove = labels.tags_of_guest(&host, guest.engine, &guest.key);
-        if let Ok(Some(edit)) = labels.tag_edit(&host, Some(guest), (&[], tags_to_remove)) {
+        let tags_to_remove = marks.tags_of_guest(&host, guest.engine, &guest.key);
+        if let Ok(Some(edit)) = marks.tag_edit(&host, Some(guest), (&[], tags_to_remove)) {
             edits.push(edit);
         }
     }
@@ -265,20 +262,15 @@ fn removal_edits(
             *record = BackupRecord::default()
         }));
     }
-    if let Some(edit) = drain_edit(views, me, removed) {
-        edits.push(edit);
-    }
+    edits.extend(drain_edit(views, me, removed));
     edits
 }
 
 /// Returns the edit that takes removed VMs off the list of guests that a drain has stopped.
 fn drain_edit(views: &Views, me: NodeId, removed: &[GuestKey]) -> Option<(Path, Edit)> {
-    let mut edits = views
-        .marks
-        .stopped(&me)
-        .iter()
-        .filter(|drained| removed.contains(&drained.guest))
-        .map(|drained| drained.end(&me));
+    let removed_stops =
+        views.marks.stopped(&me).iter().filter(|drained| removed.contains(&drained.guest));
+    let mut edits = removed_stops.map(|drained| drained.end(&me));
 
     // A transaction edits each document once, so the edits are merged.
     let (path, mut merged) = edits.next()?;

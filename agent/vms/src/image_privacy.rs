@@ -9,7 +9,6 @@ use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use super::Vms;
-use super::worker::wait_for_result;
 
 /// A storage may become active late, and an image may be in use on another host for long.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(3600));
@@ -23,14 +22,14 @@ impl Vms {
         if !self.has_run_workers().await {
             return;
         }
-        let mut done = BTreeSet::new();
+        let mut protected = BTreeSet::new();
         for attempt in 0.. {
             sleep(RETRY.wait(attempt)).await;
             let Ok(settings) = self.settings().await else { return };
             let mut remaining = settings.context_with_inactive().storages;
             remaining.retain(|storage| {
                 matches!(storage.backend, StorageBackend::Directory { .. })
-                    && !done.contains(&storage.id)
+                    && !protected.contains(&storage.id)
             });
             if remaining.is_empty() {
                 return;
@@ -40,7 +39,7 @@ impl Vms {
                 if settings.storage(&storage.id).is_ok()
                     && self.protect_images_on(&storage.id, settings.context()).await
                 {
-                    done.insert(storage.id);
+                    protected.insert(storage.id);
                 }
             }
         }
@@ -49,11 +48,7 @@ impl Vms {
     /// Returns whether nothing is left to do on a storage.
     async fn protect_images_on(&self, storage: &str, context: VmContext) -> bool {
         let request = VmRequest::ProtectImages(storage.to_owned());
-        let run = async {
-            let (events, _input) = self.0.guests.helper().start_vm_worker(request, context).await?;
-            wait_for_result(events).await
-        };
-        match timeout(WORKER_TIMEOUT, run).await {
+        match timeout(WORKER_TIMEOUT, self.run_unattended(request, context)).await {
             Ok(Ok(VmOutcome::Images(still_public))) => still_public.is_empty(),
             outcome => {
                 debug!(storage, ?outcome, "the images were not made private");

@@ -6,19 +6,19 @@
 use std::collections::BTreeSet;
 
 use peerage_access_proto::{AuditStamp, Privilege, Subject, inherited_grants};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::ApiError;
 use peerage_crdt::Actor;
 use peerage_guest::vm::import::{ImportOrder, ImportRequest};
 use peerage_guest::vm::{VmContext, VmDetails, VmId, VmOutcome, VmRequest, VmResult};
 use peerage_inventory::imports::reservations::ImportReservation;
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter};
-use peerage_monitor_proto::tasks::{TaskRecord, warning_line};
+use peerage_monitor_proto::tasks::warning_line;
 use peerage_types::id::{GrantId, NodeId, PoolId};
 
 use super::Vms;
 use super::identity::{commit_edits, guest_key};
-use super::job::{CANCEL_EFFECT, is_listed_as, task_subject};
-use super::worker::into_vm;
+use super::job::{CANCEL_EFFECT, vm_task};
+use super::worker::{failed, into_vm};
 
 /// An import that has been authorized and planned.
 pub struct ImportJob {
@@ -54,7 +54,7 @@ pub struct Inheritance {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Part {
+enum InheritedPart {
     DenyRules,
     All,
 }
@@ -67,8 +67,7 @@ impl Vms {
         run: impl FnOnce(VmRequest, VmContext, JobContext) -> F,
     ) -> JobWaiter<VmResult> {
         let ImportJob { order, context, plan, warnings, inheritance, user } = import;
-        let target = format!("{}/{}:{}", context.node, plan.id.engine(), plan.name);
-        let task = TaskRecord::new("guest.import", &target, task_subject(&plan.id)).by(&user);
+        let task = vm_task("guest.import", &context.node, &plan.id, &plan.name).by(&user);
         let spec = JobSpec::cancellable(task, Privilege::GuestCreate, CANCEL_EFFECT);
 
         let vms = self.clone();
@@ -107,31 +106,26 @@ impl Vms {
         inheritance: Inheritance,
         work: impl Future<Output = Result<VmOutcome, ApiError>>,
     ) -> Result<VmDetails, ApiError> {
-        self.inherit(id, inheritance.clone(), Part::DenyRules).await?;
+        self.inherit(id, inheritance.clone(), InheritedPart::DenyRules).await?;
         let vm = into_vm(work.await?)?;
-        self.inherit(id, inheritance, Part::All).await.map_err(|error| {
+        self.inherit(id, inheritance, InheritedPart::All).await.map_err(|error| {
             error.hint(
                 "the VM was imported: add its permissions and tags yourself, or remove it and \
                  import it again",
             )
         })?;
 
-        let key = guest_key(id);
         self.0.health.request_check();
-        self.0
-            .guests
-            .wait_for_listing(key.engine, |inventory| {
-                inventory.guest(&key).is_some_and(|guest| is_listed_as(guest, &vm))
-            })
-            .await;
+        self.wait_until_listed_as(id, &vm).await;
         Ok(vm)
     }
 
+    /// Writes a part of what the VM inherits to the replica.
     async fn inherit(
         &self,
         id: &VmId,
         inheritance: Inheritance,
-        part: Part,
+        part: InheritedPart,
     ) -> Result<(), ApiError> {
         let Some(membership) = self.0.node.membership() else { return Ok(()) };
         let stamp = AuditStamp {
@@ -142,35 +136,29 @@ impl Vms {
         let guest = guest_key(id);
         let written = commit_edits(&membership, move |_, views| {
             let Inheritance { tags, vmid, hosts, gets_grants, pool, original_pools } = &inheritance;
+            let access = &views.access;
+            let inherits_grants = part == InheritedPart::All && *gets_grants;
             let mut edits = Vec::new();
-            for grant in
-                inherited_grants(&views.access, hosts, *vmid, stamp.by, &guest.key, stamp.at_ms)
-            {
-                if grant.forbid || (part == Part::All && *gets_grants) {
-                    edits.push((
-                        Subject::Grant(GrantId(rand::random())).path(),
-                        grant.create_edit(&stamp),
-                    ));
+            for grant in inherited_grants(access, hosts, *vmid, stamp.by, &guest.key, stamp.at_ms) {
+                if grant.forbid || inherits_grants {
+                    let path = Subject::Grant(GrantId(rand::random())).path();
+                    edits.push((path, grant.create_edit(&stamp)));
                 }
             }
-            let access = &views.access;
-            if part == Part::All && *gets_grants && pool.is_some() {
+            if inherits_grants && pool.is_some() {
                 edits.extend(access.move_guest_edits(stamp.by, &guest, *pool));
             } else {
                 edits.extend(access.deny_through_pool_edits(stamp.by, &guest, original_pools));
             }
-            if part == Part::All
+            if part == InheritedPart::All
                 && let Ok(edit) = views.marks.tag_edit(&stamp.by, Some(&guest), (tags, &[]))
             {
                 edits.extend(edit);
             }
             edits
         });
-        written.await.map_err(|why| {
-            ApiError::new(
-                ErrorCode::Failed,
-                format!("the VM's permissions and tags cannot be saved: {why}"),
-            )
-        })
+        written
+            .await
+            .map_err(|why| failed(format!("the VM's permissions and tags cannot be saved: {why}")))
     }
 }

@@ -8,6 +8,7 @@ use tracing::warn;
 
 use super::Vms;
 use super::identity::commit_edits;
+use super::worker::failed;
 
 impl Vms {
     /// Returns the reservations that are in force. Only for its own can a node see whether the task
@@ -33,8 +34,8 @@ impl Vms {
         let wants_receipt = false;
         let write =
             membership.replica.transact(Actor::agent(), wants_receipt, move |replica, _| {
-                let others = vms.import_reservations(replica);
-                if others.iter().any(|other| other.clashes_with(&reservation)) {
+                let running_imports = vms.import_reservations(replica);
+                if running_imports.iter().any(|other| other.clashes_with(&reservation)) {
                     return Err(());
                 }
                 Ok(((), vec![reservation.create_edit()]))
@@ -46,10 +47,9 @@ impl Vms {
                 ErrorCode::Refused,
                 "another import of this VM has just begun: see `peerage task list`",
             )),
-            Err(TransactionError::Failed(why)) => Err(ApiError::new(
-                ErrorCode::Failed,
-                format!("the VM's UUID cannot be reserved: {why}"),
-            )),
+            Err(TransactionError::Failed(why)) => {
+                Err(failed(format!("the VM's UUID cannot be reserved: {why}")))
+            }
         }
     }
 
@@ -58,10 +58,10 @@ impl Vms {
         let Some(membership) = self.0.node.membership() else { return };
         let vms = self.clone();
         let written = commit_edits(&membership, move |replica, _| {
-            let mut kept = vms.import_reservations(replica);
-            kept.retain(|reservation| Some(&reservation.task) != ended.as_ref());
-            let all = ImportReservation::all(replica);
-            let obsolete = all.iter().filter(|reservation| !kept.contains(reservation));
+            let mut in_force = vms.import_reservations(replica);
+            in_force.retain(|reservation| Some(&reservation.task) != ended.as_ref());
+            let stored = ImportReservation::all(replica);
+            let obsolete = stored.iter().filter(|reservation| !in_force.contains(reservation));
             obsolete.map(ImportReservation::remove_edit).collect()
         });
         // This node's next import tries again, and so does the next start of its agent.

@@ -5,7 +5,7 @@
 
 use futures_util::future::BoxFuture;
 use peerage_access_proto::Privilege;
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::ApiError;
 use peerage_guest::vm::{
     BackupRef, BackupRequest, OwnershipRequest, RelocationStep, RestoreOptions, VmContext,
     VmDetails, VmId, VmRequest, VmResult,
@@ -19,7 +19,7 @@ use peerage_types::id::PoolId;
 use super::Vms;
 use super::identity::guest_key;
 use super::sentences::describe_success;
-use super::worker::into_vm;
+use super::worker::{failed, into_vm};
 
 /// What a job does with its VM after the worker has ended. It returns the task's summary and result.
 pub type FollowUp = Box<
@@ -65,35 +65,8 @@ impl Vms {
         user: &str,
         extras: JobExtras,
     ) -> String {
-        let (action, privilege) = match request {
-            VmRequest::Backup(ref restore) if restore.single_disk().is_some() => {
-                ("guest.restore", Privilege::GuestModify)
-            }
-            VmRequest::Relocate(.., RelocationStep::Compare) => {
-                ("guest.verify", Privilege::GuestModify)
-            }
-            VmRequest::Change(..) | VmRequest::Relocate(..) => {
-                ("guest.set", Privilege::GuestModify)
-            }
-            VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..) => {
-                ("guest.remove", Privilege::GuestModify)
-            }
-            VmRequest::Clone(..) => ("guest.clone", Privilege::GuestCreate),
-            VmRequest::Ownership(_) => ("guest.take-over", Privilege::GuestRecover),
-            VmRequest::Adopt(_) => ("guest.adopt", Privilege::GuestCreate),
-            VmRequest::UndoAdoption(_) => ("guest.release", Privilege::GuestModify),
-            VmRequest::Backup(
-                BackupRequest::Restore(_, RestoreOptions { in_place, .. })
-                | BackupRequest::RestoreFrom(_, RestoreOptions { in_place, .. }, _),
-            ) => (
-                "guest.restore",
-                if in_place { Privilege::GuestModify } else { Privilege::GuestCreate },
-            ),
-            _ => ("guest.create", Privilege::GuestCreate),
-        };
-
-        let target = format!("{}/{}:{}", context.node, plan.id.engine(), plan.name);
-        let task = TaskRecord::new(action, &target, task_subject(&plan.id)).by(user);
+        let (action, privilege) = action_and_privilege(&request);
+        let task = vm_task(action, &context.node, &plan.id, &plan.name).by(user);
         let spec = JobSpec::cancellable(task, privilege, CANCEL_EFFECT);
         let job = self.0.guests.jobs().start(spec, |job| {
             for warning in &extras.warnings {
@@ -143,21 +116,17 @@ impl Vms {
             self.0.health.request_check();
         }
 
-        let key = guest_key(&vm.id);
-        let is_removal =
-            matches!(request, VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..));
-        self.0
-            .guests
-            .wait_for_listing(key.engine, |inventory| match inventory.guest(&key) {
-                Some(guest) => !is_removal && is_listed_as(guest, &vm),
-                None => is_removal,
-            })
-            .await;
-        // A removed VM loses its permissions, tags and history. If that fails, the background
-        // recovery of unfinished work tries again.
-        if is_removal && let Err(error) = self.end_identities(vec![key]).await {
-            job.report(&error.to_string());
-            self.request_recovery();
+        if matches!(request, VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..)) {
+            let key = guest_key(&vm.id);
+            self.0.guests.wait_until_unlisted(&key).await;
+            // A removed VM loses its permissions, tags and history. If that fails, the background
+            // recovery of unfinished work tries again.
+            if let Err(error) = self.end_identities(vec![key]).await {
+                job.report(&error.to_string());
+                self.request_recovery();
+            }
+        } else {
+            self.wait_until_listed_as(&vm.id, &vm).await;
         }
 
         if starts_later {
@@ -172,13 +141,20 @@ impl Vms {
         Ok(Completion::ok(summary, VmResult::from(vm)).stored())
     }
 
+    /// Waits until the list of guests shows the VM `id` as `vm` describes it, or until a timeout.
+    pub(super) async fn wait_until_listed_as(&self, id: &VmId, vm: &VmDetails) {
+        let key = guest_key(id);
+        let listing = self.0.guests.wait_for_listing(key.engine, |inventory| {
+            inventory.guest(&key).is_some_and(|guest| is_listed_as(guest, vm))
+        });
+        listing.await;
+    }
+
     /// Starts a VM that this node has just got. `by` names the user.
     pub(super) async fn start_new_vm(&self, vm: &VmId, by: String) -> Result<(), ApiError> {
         let guest = guest_key(vm);
         self.0.guests.wait_until_listed(&guest).await;
-        let operation = PowerRequest::new_id();
-        let request = PowerRequest { guest, action: Action::Start, timeout: None, operation, by };
-        self.0.guests.power.perform(request).await.map(drop)
+        self.0.guests.power.perform(PowerRequest::new(guest, Action::Start, by)).await.map(drop)
     }
 
     /// Updates a VM's backup record after a failed restore, which may have found `backup` damaged.
@@ -190,8 +166,35 @@ impl Vms {
 }
 
 pub(super) fn not_started(name: &str, why: &ApiError) -> ApiError {
-    let message = format!("{name} was created, but it did not start: {why}", why = why.message);
-    ApiError::new(ErrorCode::Failed, message)
+    failed(format!("{name} was created, but it did not start: {why}", why = why.message))
+}
+
+/// Returns the action of a request's task, and the privilege that is needed to cancel it.
+fn action_and_privilege(request: &VmRequest) -> (&'static str, Privilege) {
+    match request {
+        VmRequest::Backup(restore) if restore.single_disk().is_some() => {
+            ("guest.restore", Privilege::GuestModify)
+        }
+        VmRequest::Relocate(.., RelocationStep::Compare) => {
+            ("guest.verify", Privilege::GuestModify)
+        }
+        VmRequest::Change(..) | VmRequest::Relocate(..) => ("guest.set", Privilege::GuestModify),
+        VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..) => {
+            ("guest.remove", Privilege::GuestModify)
+        }
+        VmRequest::Clone(..) => ("guest.clone", Privilege::GuestCreate),
+        VmRequest::Ownership(_) => ("guest.take-over", Privilege::GuestRecover),
+        VmRequest::Adopt(_) => ("guest.adopt", Privilege::GuestCreate),
+        VmRequest::UndoAdoption(_) => ("guest.release", Privilege::GuestModify),
+        VmRequest::Backup(
+            BackupRequest::Restore(_, RestoreOptions { in_place, .. })
+            | BackupRequest::RestoreFrom(_, RestoreOptions { in_place, .. }, _),
+        ) => (
+            "guest.restore",
+            if *in_place { Privilege::GuestModify } else { Privilege::GuestCreate },
+        ),
+        _ => ("guest.create", Privilege::GuestCreate),
+    }
 }
 
 fn expected_change(request: &VmRequest) -> Option<(&VmId, ChangeCause)> {
@@ -210,8 +213,20 @@ pub(super) fn task_subject(id: &VmId) -> String {
     format!("guest/{}/{id}", id.engine())
 }
 
+/// Describes a task about the VM with this `name` on `node`.
+pub(super) fn vm_task(action: &str, node: &str, id: &VmId, name: &str) -> TaskRecord {
+    TaskRecord::new(action, &format!("{node}/{}:{name}", id.engine()), task_subject(id))
+}
+
+/// Like [`vm_task`], for a guest of any engine.
+pub(super) fn guest_task(action: &str, node: &str, guest: &Guest) -> TaskRecord {
+    let Guest { engine, name, .. } = guest;
+    let subject = format!("guest/{engine}/{}", guest.key());
+    TaskRecord::new(action, &format!("{node}/{engine}:{name}"), subject)
+}
+
 /// Returns whether the listed `guest` shows the name, state, autostart and MAC addresses of `vm`.
-pub(super) fn is_listed_as(guest: &Guest, vm: &VmDetails) -> bool {
+fn is_listed_as(guest: &Guest, vm: &VmDetails) -> bool {
     let macs = vm.nets.iter().map(|nic| nic.mac.clone()).collect();
     // The list of guests limits the size of each entry, so apply those limits before comparing.
     let expected_macs = Guest { macs, ..guest.clone() }.bounded().macs;

@@ -35,6 +35,7 @@ pub use self::dns_servers::DefaultDns;
 pub use self::health::HealthStatus;
 pub use self::import::{ImportJob, Inheritance};
 pub use self::job::{FollowUp, JobExtras};
+use self::migration::WeakVms;
 pub use self::migration::{Delivery, MigrationOrder, Search};
 pub use self::migration_options::MigrationOptions;
 pub use self::settings::{VmNetwork, VmSettings};
@@ -70,11 +71,9 @@ impl Vms {
             recovery: recovery::RecoveryState::default(),
             migrations: migration::Tracker::default(),
         });
-        shared.guests.drains.set_migrator(Box::new(migration::WeakVms(Arc::downgrade(&shared))));
-        shared
-            .guests
-            .power
-            .set_pending_check(Box::new(migration::WeakVms(Arc::downgrade(&shared))));
+        let guests = &shared.guests;
+        guests.drains.set_migrator(Box::new(WeakVms(Arc::downgrade(&shared))));
+        guests.power.set_pending_check(Box::new(WeakVms(Arc::downgrade(&shared))));
         Self(shared)
     }
 }

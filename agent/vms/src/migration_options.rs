@@ -16,15 +16,10 @@ impl MigrationOptions {
     /// Reads the settings from the document `options`.
     pub(super) fn from_options(options: &Value) -> Self {
         let limits = &options["bwlimit"];
-        let bwlimit = match limits["migration"].as_u64().or(limits["default"].as_u64()) {
-            // As in Proxmox VE, 0 means unlimited. A `migration` of 0 also overrides `default`.
-            Some(0) | None => None,
-            Some(rate) => Some(rate),
-        };
-        let network = match options["migration"]["network"].as_str() {
-            Some(cidr) => cidr.parse().ok(),
-            None => None,
-        };
+        let rate = limits["migration"].as_u64().or(limits["default"].as_u64());
+        // As in Proxmox VE, 0 means unlimited. A `migration` of 0 also overrides `default`.
+        let bwlimit = rate.filter(|rate| *rate != 0);
+        let network = options["migration"]["network"].as_str().and_then(|cidr| cidr.parse().ok());
         Self { bwlimit, network }
     }
 }

@@ -1,5 +1,8 @@
 //! Has workers compare this host's VMs with the owner records beside their disks, and reports what
 //! they find. Only the storage shows a takeover to a host that is cut off, so it is polled.
+//!
+//! The workers divide the VMs into *groups*, and each report lists all groups. A group has at most
+//! one worker at a time, so that a hung storage does not hold up the checks of the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +21,6 @@ use tracing::{debug, warn};
 use super::Vms;
 use super::identity::{Presence, guest_key};
 use super::job::task_subject;
-use super::worker::wait_for_result;
 
 /// The time between two checks. It bounds how long a lost VM runs on, and how old the firmware
 /// state on the storage is.
@@ -39,7 +41,9 @@ const HINT: &str = "`peerage task list --action guest.check-owner` names the VM,
 /// The findings of one group of VMs.
 #[derive(Default)]
 struct GroupFindings {
+    /// Those of the last check.
     last: Vec<OwnerFinding>,
+    /// Those among them that have been recorded as tasks.
     reported: Vec<OwnerFinding>,
 }
 
@@ -133,11 +137,7 @@ impl Vms {
         let context = self.settings_with_key().await.ok()?.context();
         let request =
             VmRequest::Ownership(OwnershipRequest::Check { group: group.to_owned(), confirmed });
-        let outcome = match self.0.guests.helper().start_vm_worker(request, context).await {
-            Ok((events, _input)) => wait_for_result(events).await,
-            Err(error) => Err(error),
-        };
-        match outcome {
+        match self.run_unattended(request, context).await {
             Ok(VmOutcome::Owners(report)) => Some(report),
             // Root may have denied VMs, or the helper is restarting. The last findings stay.
             outcome => {
@@ -166,20 +166,20 @@ impl Vms {
         group: String,
         report: OwnerReport,
     ) -> Vec<String> {
-        let known = groups.entry(group).or_default();
+        let previous = groups.entry(group).or_default();
         let mut reported = Vec::new();
         for finding in &report.findings {
             // The others can be over by the next check, as while a storage is mounted at boot.
             let is_certain =
                 matches!(finding.kind, OwnerFindingKind::Frozen | OwnerFindingKind::GivenUp);
-            if is_certain || known.last.contains(finding) {
-                if !known.reported.contains(finding) {
+            if is_certain || previous.last.contains(finding) {
+                if !previous.reported.contains(finding) {
                     self.record_finding(finding);
                 }
                 reported.push(finding.clone());
             }
         }
-        *known = GroupFindings { last: report.findings, reported };
+        *previous = GroupFindings { last: report.findings, reported };
 
         groups.retain(|group, _| report.groups.contains(group));
         let new_groups: Vec<String> =

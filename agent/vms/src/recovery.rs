@@ -19,7 +19,7 @@ use tracing::warn;
 
 use super::Vms;
 use super::identity::{IdentityError, guest_key};
-use super::worker::{unexpected_outcome, wait_for_result};
+use super::worker::unexpected_outcome;
 
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(120));
 
@@ -152,11 +152,11 @@ impl Vms {
     /// Runs one recovery worker, and forgets the VMs that it reports as removed.
     async fn attempt_recovery(&self) -> Result<AttemptReport, VmError> {
         let settings = self.settings().await.map_err(|error| VmErrorKind::Failed.error(error))?;
-        let helper = self.0.guests.helper();
+
         let context = settings.context_with_inactive();
-        let (events, _input) = helper.start_vm_worker(VmRequest::Recover, context).await?;
+
         let VmOutcome::Recovered { removed, mut problems, is_busy, has_migrations } =
-            wait_for_result(events).await?
+            self.run_unattended(VmRequest::Recover, context).await?
         else {
             return Err(VmErrorKind::Failed.error(unexpected_outcome()));
         };

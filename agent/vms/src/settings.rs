@@ -22,6 +22,7 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::record_keys::{create_key, may_encrypt};
+use super::worker::read_error;
 use super::{MigrationOptions, Vms};
 
 const STORAGES: &str = "storage/";
@@ -98,7 +99,7 @@ impl Vms {
             }
             settings
         });
-        read.await.map_err(|error| ApiError::new(ErrorCode::Busy, error.to_string()))
+        read.await.map_err(read_error)
     }
 
     /// Reads the settings for a worker that may write owner records, after creating the key for their
@@ -163,14 +164,8 @@ impl VmSettings {
             cluster: self.cluster.clone(),
             storages: storages.map(|entry| entry.storage.clone()).collect(),
             mac_prefix: self.mac_prefix.clone(),
-            unused_macs: Vec::new(),
-            is_dry_run: false,
-            expected_images: Vec::new(),
-            may_pass_devices: false,
-            member_addresses: BTreeMap::new(),
-            is_failover_disarmed: false,
             record_keys: self.record_keys.clone(),
-            task: None,
+            ..VmContext::default()
         }
     }
 
@@ -241,10 +236,8 @@ impl VmSettings {
 
     /// Finds a network by the name of its bridge, or else by its ID.
     pub fn network(&self, name: &str) -> Option<&VmNetwork> {
-        if let Some(network) = self.networks.iter().find(|network| network.bridge == name) {
-            return Some(network);
-        }
-        self.networks.iter().find(|network| network.id == name)
+        let by_bridge = self.networks.iter().find(|network| network.bridge == name);
+        by_bridge.or_else(|| self.networks.iter().find(|network| network.id == name))
     }
 
     /// Checks that a network is active on this node.

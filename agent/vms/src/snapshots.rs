@@ -11,10 +11,10 @@ use peerage_guest::vm::{VmDetails, VmId, VmOutcome, VmRequest};
 use peerage_guest::{EngineSnapshot, GuestError, GuestOperation, GuestOutcome};
 use peerage_inventory::{Engine, Guest, State};
 use peerage_jobs::{Completion, JobContext, JobSpec};
-use peerage_monitor_proto::tasks::TaskRecord;
 
 use super::Vms;
-use super::worker::{into_vm, unexpected_outcome, vm_error};
+use super::job::guest_task;
+use super::worker::{failed, into_vm, unexpected_outcome, vm_error};
 
 const CANCEL_REMEDY: &str =
     "stopping halfway could damage the guest's disks: wait for the task to end";
@@ -76,7 +76,7 @@ impl Vms {
         // Refuse an impossible change before a task is recorded for it.
         self.check_snapshot_change(&guest, &change).await?;
 
-        let Guest { engine, name, .. } = &guest;
+        let name = &guest.name;
         let snapshot = change.name();
         let (action, summary) = match &change {
             SnapshotChange::Add { .. } => {
@@ -90,9 +90,7 @@ impl Vms {
             }
         };
 
-        let target = format!("{}/{engine}:{name}", self.0.node.name());
-        let task =
-            TaskRecord::new(action, &target, format!("guest/{engine}/{}", guest.key())).by(user);
+        let task = guest_task(action, &self.0.node.name(), &guest).by(user);
         let vms = self.clone();
         let spec = JobSpec::uncancellable(task, Privilege::GuestSnapshot, CANCEL_REMEDY);
         let job = self.0.guests.jobs().start(spec, |job| async move {
@@ -120,10 +118,8 @@ impl Vms {
             && !guest.is_manageable()
             && !description.is_empty()
         {
-            return Err(ApiError::new(
-                ErrorCode::Refused,
-                "Incus takes no description for a snapshot: leave it out",
-            ));
+            let message = "Incus takes no description for a snapshot: leave it out";
+            return Err(ApiError::new(ErrorCode::Refused, message));
         }
         Ok(())
     }
@@ -184,9 +180,7 @@ fn engine_error(error: GuestError) -> ApiError {
             ApiError::new(ErrorCode::Refused, "the host does not allow snapshots of this guest")
                 .hint(remedy)
         }
-        GuestError::TimedOut => {
-            ApiError::new(ErrorCode::Failed, "the guest's engine does not answer")
-        }
-        _ => ApiError::new(ErrorCode::Failed, error.to_string()),
+        GuestError::TimedOut => failed("the guest's engine does not answer"),
+        _ => failed(error.to_string()),
     }
 }

@@ -21,6 +21,7 @@ use peerage_guest::vm::{
 use peerage_helper::{VmEvents, VmInput};
 use peerage_inventory::Kind;
 use peerage_jobs::JobContext;
+use peerage_node::replica::WriteFailure;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -88,9 +89,6 @@ impl Vms {
     }
 
     /// Like [`query`](Self::query), with the caller's timeout.
-    ///
-    /// # Errors
-    /// The worker's error, or a timeout.
     pub async fn query_within(
         &self,
         request: VmRequest,
@@ -101,9 +99,6 @@ impl Vms {
     }
 
     /// Like [`query`](Self::query), for a request that may read the start of an upload.
-    ///
-    /// # Errors
-    /// The worker's error, or a timeout.
     pub async fn query_import(
         &self,
         request: ImportRequest,
@@ -121,10 +116,8 @@ impl Vms {
         data: Option<&[u8]>,
     ) -> ApiResult<VmOutcome> {
         context.is_dry_run = !request.is_read_only();
-        match timeout(limit, self.run_query_worker(request, context, data)).await {
-            Ok(result) => result,
-            Err(_) => Err(self.query_timeout_error(limit)),
-        }
+        let query = self.run_query_worker(request, context, data);
+        timeout(limit, query).await.map_err(|_| self.query_timeout_error(limit))?
     }
 
     async fn run_query_worker(
@@ -163,23 +156,17 @@ impl Vms {
             "libvirt or a storage on {node} has not answered within {limit}, and nothing was \
              changed"
         );
-        ApiError::new(ErrorCode::Failed, message)
+        failed(message)
             .hint("`peerage storage list` shows the state of each storage")
             .caused_by(ErrorCause::UnavailableOnNode)
     }
 
     /// Like [`query`](Self::query), for a request that returns a VM.
-    ///
-    /// # Errors
-    /// The worker's error, or a timeout.
     pub async fn query_vm(&self, request: VmRequest, context: VmContext) -> ApiResult<VmDetails> {
         into_vm(self.query(request, context).await?)
     }
 
     /// Returns what root allows this kind of guest on this host.
-    ///
-    /// # Errors
-    /// The worker's error, or a timeout.
     pub async fn describe_host(&self, kind: Kind, context: VmContext) -> ApiResult<VmHost> {
         match self.query(VmRequest::describe_host(kind), context).await? {
             VmOutcome::Host(host) => Ok(host),
@@ -188,9 +175,6 @@ impl Vms {
     }
 
     /// Carries out a request for a job. After a cancellation, it waits until the work is undone.
-    ///
-    /// # Errors
-    /// The worker's error.
     pub async fn run(
         &self,
         request: VmRequest,
@@ -241,10 +225,28 @@ impl Vms {
         started.map_err(vm_error)
     }
 
+    /// Runs a worker that nobody can cancel, and requests a recovery if it needs one.
+    pub(super) async fn run_without_job(
+        &self,
+        request: VmRequest,
+        context: VmContext,
+    ) -> ApiResult<VmOutcome> {
+        // Dropping the worker's input would cancel it.
+        let (events, _input) = self.start_worker(request, context).await?;
+        self.finish(wait_for_result(events).await)
+    }
+
+    /// Runs a worker for a background task that retries by itself. It arranges no recovery.
+    pub(super) async fn run_unattended(
+        &self,
+        request: VmRequest,
+        context: VmContext,
+    ) -> Result<VmOutcome, VmError> {
+        let (events, _input) = self.0.guests.helper().start_vm_worker(request, context).await?;
+        wait_for_result(events).await
+    }
+
     /// Converts the result of a worker, and requests a recovery if it needs one.
-    ///
-    /// # Errors
-    /// The error in `result`.
     pub fn finish(&self, result: Result<VmOutcome, VmError>) -> Result<VmOutcome, ApiError> {
         self.recover_if_interrupted(&result);
         result.map_err(vm_error)
@@ -257,7 +259,7 @@ impl Vms {
     }
 }
 
-pub(super) async fn wait_for_result(mut events: VmEvents) -> Result<VmOutcome, VmError> {
+async fn wait_for_result(mut events: VmEvents) -> Result<VmOutcome, VmError> {
     loop {
         if let VmEvent::Done(result) = events.next().await {
             return result;
@@ -303,5 +305,14 @@ fn request_error(error: VmError) -> ApiError {
 
 /// Returns the error for an outcome that belongs to another kind of request.
 pub fn unexpected_outcome() -> ApiError {
-    ApiError::new(ErrorCode::Failed, GuestError::UnexpectedResponse.to_string())
+    failed(GuestError::UnexpectedResponse.to_string())
+}
+
+pub(crate) fn failed(message: impl Into<String>) -> ApiError {
+    ApiError::new(ErrorCode::Failed, message)
+}
+
+/// Converts the failure of a read from the replica.
+pub(crate) fn read_error(error: WriteFailure) -> ApiError {
+    ApiError::new(ErrorCode::Busy, error.to_string())
 }

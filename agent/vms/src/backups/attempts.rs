@@ -24,12 +24,12 @@ const BUSY_DELAY: Duration = Duration::from_secs(10);
 
 /// The retry state of a run. It is discarded when the job is edited or the run gets done, which the
 /// copies of `job` and `done_ms` serve to detect.
-struct Attempts {
+struct RetryState {
     job: BackupJob,
     done_ms: u64,
     count: u32,
     /// The earliest time for the next attempt.
-    next: Instant,
+    next_at: Instant,
 }
 
 /// How an attempt at a run has ended.
@@ -43,7 +43,7 @@ enum AttemptEnd {
 /// The attempt in progress, and the retry state of each due run.
 #[derive(Default)]
 pub(super) struct AttemptQueue {
-    attempts: BTreeMap<RunKey, Attempts>,
+    retries: BTreeMap<RunKey, RetryState>,
     /// The current attempt. There is at most one.
     running: JoinSet<(RunKey, AttemptEnd)>,
 }
@@ -59,21 +59,20 @@ impl AttemptQueue {
 
         let vms = vms.clone();
         let key = run.key.clone();
-        self.attempts.entry(key.clone()).or_insert_with(|| Attempts {
+        self.retries.entry(key.clone()).or_insert_with(|| RetryState {
             job: run.job.clone(),
             done_ms: run.done_ms,
             count: 0,
-            next: Instant::now(),
+            next_at: Instant::now(),
         });
         self.running.spawn(async move { (key, vms.attempt_run(run).await) });
     }
 
     /// Forgets the attempts at runs that have changed or are no longer due.
     fn forget_outdated_attempts(&mut self, due: &[DueRun]) {
-        self.attempts.retain(|key, attempts| {
-            due.iter().any(|run| {
-                run.key == *key && run.job == attempts.job && run.done_ms == attempts.done_ms
-            })
+        self.retries.retain(|key, retry| {
+            due.iter()
+                .any(|run| run.key == *key && run.job == retry.job && run.done_ms == retry.done_ms)
         });
     }
 
@@ -85,7 +84,7 @@ impl AttemptQueue {
     }
 
     fn retry_time(&self, run: &DueRun) -> Option<Instant> {
-        self.attempts.get(&run.key).map(|attempts| attempts.next)
+        self.retries.get(&run.key).map(|retry| retry.next_at)
     }
 
     /// Waits until the current attempt ends, and schedules its retry. Never returns if there is no
@@ -99,13 +98,13 @@ impl AttemptQueue {
 
     /// Sets the time of the next attempt, which is made only if the run is still due by then.
     fn schedule_retry(&mut self, key: &RunKey, end: AttemptEnd) {
-        let Some(attempts) = self.attempts.get_mut(key) else { return };
+        let Some(retry) = self.retries.get_mut(key) else { return };
         match end {
             AttemptEnd::Tried => {
-                attempts.next = Instant::now() + RETRY.wait(attempts.count);
-                attempts.count += 1;
+                retry.next_at = Instant::now() + RETRY.wait(retry.count);
+                retry.count += 1;
             }
-            AttemptEnd::Postponed => attempts.next = Instant::now() + BUSY_DELAY,
+            AttemptEnd::Postponed => retry.next_at = Instant::now() + BUSY_DELAY,
         }
     }
 }

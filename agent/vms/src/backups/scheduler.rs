@@ -54,8 +54,11 @@ struct Scheduler<'a> {
     baselines: BTreeMap<String, JobRun>,
     attempts: AttemptQueue,
     readiness: Readiness,
+    /// The VMs whose backups are a cause for a warning.
     failed: Warning,
+    /// The VMs with a job that cannot run on this node.
     blocked: Warning,
+    /// The VMs that a job no longer selects.
     dropped: Warning,
 }
 
@@ -173,9 +176,7 @@ impl Scheduler<'_> {
                 continue;
             }
             for entry in vm_jobs {
-                if let Some(run) = entry.due_run(&vm, &guest.name, &record, now_ms) {
-                    due.push(run);
-                }
+                due.extend(entry.due_run(&vm, &guest.name, &record, now_ms));
             }
         }
 
@@ -211,7 +212,8 @@ impl Scheduler<'_> {
     }
 
     /// Returns whether a VM's backups must wait, because the VM has yet to start after the boot or
-    /// a failover, or because this node is in maintenance. A backup would keep the VM from starting or migrating.
+    /// a failover, or because this node is in maintenance. A backup would keep the VM from starting
+    /// or migrating.
     fn must_wait(&self, guest: &Guest) -> bool {
         let views = self.membership.replica.views().borrow().clone();
         let starts_at_boot = guest.manager.is_some();

@@ -9,16 +9,16 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_backups::jobs::{BackupFailure, BackupRecord, GoodBackup};
 use peerage_guest::vm::{
     BackupOrder, BackupRef, BackupReport, BackupRequest, Consistency, JobOrder, VmBackup,
-    VmContext, VmId, VmOutcome, VmRequest,
+    VmContext, VmOutcome, VmRequest,
 };
 use peerage_inventory::{GuestKey, Inventory, State};
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter};
-use peerage_monitor_proto::tasks::TaskRecord;
 use peerage_types::id::NodeId;
 
 use super::records::{created_backup, set_last_good_backup, shorten};
 use crate::identity::guest_key;
-use crate::job::task_subject;
+use crate::job::vm_task;
+use crate::worker::failed;
 use crate::{Vms, unexpected_outcome};
 
 const CANCEL_EFFECT: &str = "an unfinished backup is deleted, and the others stay as they are";
@@ -112,7 +112,7 @@ impl Vms {
         name: &str,
         requester: Requester,
     ) -> JobWaiter<VmBackup> {
-        let mut task = self.backup_task("guest.backup", &order.vm, name);
+        let mut task = vm_task("guest.backup", &self.0.node.name(), &order.vm, name);
         if let Requester::User(user) = &requester {
             task = task.by(user);
         }
@@ -168,10 +168,7 @@ impl Vms {
     ) {
         let BackupOrder { vm, storage, job: job_order, .. } = order;
         let was_storage_listed = report.is_ok();
-        let last_good = match report {
-            Ok(report) => self.last_good_backup(report),
-            Err(_) => None,
-        };
+        let last_good = report.as_ref().ok().and_then(|report| self.last_good_backup(report));
         let outcome = self.attempt_outcome(report, job);
 
         self.update_backup_record(&vm, move |record| {
@@ -189,16 +186,12 @@ impl Vms {
         report: &Result<BackupReport, ApiError>,
         job: &JobContext,
     ) -> AttemptOutcome {
-        let created_ms = match report {
-            Ok(report) => created_backup(report).map(|backup| backup.origin.time_ms),
-            Err(_) => None,
-        };
-        let error = match report {
-            Ok(report) => checked_backup(report).err(),
-            Err(error) => Some(error.clone()),
+        let (created, error) = match report {
+            Ok(report) => (created_backup(report), checked_backup(report).err()),
+            Err(error) => (None, Some(error.clone())),
         };
         AttemptOutcome {
-            created_ms,
+            created_ms: created.map(|backup| backup.origin.time_ms),
             ended_ms: self.0.node.now().wall_ms,
             problem: error.as_ref().map(|error| shorten(&error.message)),
             is_busy: error.is_some_and(|error| error.code == ErrorCode::Busy),
@@ -224,7 +217,7 @@ impl Vms {
             (BackupRequest::Remove(id.clone()), "backup.remove", summary)
         };
 
-        let task = self.backup_task(action, &id.uuid, &name).by(user);
+        let task = vm_task(action, &self.0.node.name(), &id.uuid, &name).by(user);
         let spec = JobSpec::cancellable(task, Privilege::GuestBackup, CANCEL_EFFECT);
         let vms = self.clone();
         let waiter = self.0.guests.jobs().start(spec, |job| async move {
@@ -259,14 +252,6 @@ impl Vms {
             }
         })
         .await;
-    }
-
-    fn backup_task(&self, action: &str, vm: &VmId, name: &str) -> TaskRecord {
-        TaskRecord::new(
-            action,
-            &format!("{}/{}:{name}", self.0.node.name(), vm.engine()),
-            task_subject(vm),
-        )
     }
 
     async fn run_backup_request(
@@ -310,7 +295,7 @@ fn is_same_storage(
 
 fn check_report(report: &BackupReport) -> Result<(), ApiError> {
     match &report.problem {
-        Some(why) => Err(ApiError::new(ErrorCode::Failed, why)),
+        Some(why) => Err(failed(why)),
         None => Ok(()),
     }
 }

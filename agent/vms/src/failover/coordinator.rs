@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use peerage_api::{ApiError, ErrorCode};
 use peerage_guest::vm::failover::{ClusterView, FailoverHost, StorageReport};
-use peerage_guest::vm::{StorageBackend, VmContext};
+use peerage_guest::vm::{StorageBackend, VmContext, VmStorage};
 use peerage_helper::FILE;
 use peerage_helper::vms::{FAILOVER_MARKER, state_dir};
 use peerage_inventory::failover::{FailoverRecords, node_edit};
@@ -14,7 +14,7 @@ use peerage_node::membership::Membership;
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 
-use super::jobs::Jobs;
+use super::jobs::FailoverJobs;
 use super::notices::FailoverNotices;
 use super::supervisors::Supervisor;
 use crate::Vms;
@@ -36,7 +36,7 @@ struct Coordinator<'a> {
     host: Option<(FailoverHost, Instant)>,
     supervisors: BTreeMap<String, Supervisor>,
     next_settings_at: Instant,
-    jobs: Jobs,
+    jobs: FailoverJobs,
     notices: FailoverNotices,
 }
 
@@ -52,13 +52,13 @@ impl Vms {
             if marker.exists() {
                 // The future is large, and most hosts never need it.
                 let coordination = Box::pin(Coordinator::new(&self, membership.as_deref()).run());
-                let has_changed = tokio::select! {
+                let has_new_membership = tokio::select! {
                     () = coordination => false,
                     _ = memberships.changed() => true,
                 };
                 state.storages.send_replace(BTreeMap::new());
                 FailoverNotices::clear(self.0.node.notices());
-                if has_changed {
+                if has_new_membership {
                     continue;
                 }
             }
@@ -79,7 +79,7 @@ impl<'a> Coordinator<'a> {
             host: None,
             supervisors: BTreeMap::new(),
             next_settings_at: Instant::now(),
-            jobs: Jobs::default(),
+            jobs: FailoverJobs::default(),
             notices: FailoverNotices::default(),
         }
     }
@@ -145,17 +145,13 @@ impl<'a> Coordinator<'a> {
                 || context.storages.iter().any(|rbd| rbd.lease_storage() == Some(&storage.id));
             if storage.is_shared && has_files && has_disks && storage.type_name != "cifs" {
                 let storages = vec![storage.clone()];
-                // The supervisor learns of a disarmament from its view, without a restart.
-                let own = VmContext { storages, is_failover_disarmed: false, ..context.clone() };
-                contexts.insert(storage.id.clone(), own);
+                contexts.insert(storage.id.clone(), supervisor_context(&context, storages));
             }
         }
 
         // Such a supervisor looks only after this host's own VMs, on a storage that is gone for others.
         for id in self.storages_in_use(&context).await? {
-            let own =
-                VmContext { storages: Vec::new(), is_failover_disarmed: false, ..context.clone() };
-            contexts.entry(id).or_insert(own);
+            contexts.entry(id).or_insert_with(|| supervisor_context(&context, Vec::new()));
         }
 
         self.supervisors.retain(|id, supervisor| contexts.get(id) == Some(&supervisor.context));
@@ -178,7 +174,7 @@ impl<'a> Coordinator<'a> {
             }
         }
 
-        // Otherwise the supervisors know.
+        // The helper is asked only while there is no supervisor to report that.
         let is_outdated = self.host.as_ref().is_none_or(|(_, at)| at.elapsed() >= HOST_INTERVAL);
         if self.supervisors.is_empty() && is_outdated {
             let host = match self.vms.describe_failover_host(context).await {
@@ -197,16 +193,16 @@ impl<'a> Coordinator<'a> {
         };
         let me = membership.me;
         let alive = membership.members.alive();
-        let labels = membership.marks();
+        let marks = membership.marks();
         let mut view = ClusterView {
             is_disarmed: records.disarmed.is_some(),
-            is_in_maintenance: labels.maintenance(&me).is_some(),
+            is_in_maintenance: marks.maintenance(&me).is_some(),
             ..ClusterView::default()
         };
         for (node, storages) in records.nodes.iter().filter(|(node, _)| **node != me) {
             if !alive.contains(node) {
                 view.unreachable.push(node.to_string());
-            } else if storages.contains(storage) && labels.maintenance(node).is_none() {
+            } else if storages.contains(storage) && marks.maintenance(node).is_none() {
                 view.candidates.push(node.to_string());
             }
         }
@@ -221,7 +217,8 @@ impl<'a> Coordinator<'a> {
     ) {
         let Some(membership) = self.membership else { return };
         let me = membership.me;
-        let storages: Option<BTreeSet<String>> = reports.map(|all| all.keys().cloned().collect());
+        let storages: Option<BTreeSet<String>> =
+            reports.map(|reports| reports.keys().cloned().collect());
         if records.nodes.get(&me) == storages.as_ref() {
             return;
         }
@@ -230,4 +227,9 @@ impl<'a> Coordinator<'a> {
             debug!(%error, "the node's entry for failover will be written again");
         }
     }
+}
+
+fn supervisor_context(context: &VmContext, storages: Vec<VmStorage>) -> VmContext {
+    // The supervisor learns of a disarmament from its view, without a restart.
+    VmContext { storages, is_failover_disarmed: false, ..context.clone() }
 }

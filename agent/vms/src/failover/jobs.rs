@@ -46,7 +46,7 @@ const RESERVATION_TIME: Duration = Duration::from_secs(60);
 /// The VMs that have yet to start, each with its rank in the start order.
 type StartQueue = Arc<watch::Sender<BTreeSet<(u64, VmId)>>>;
 
-pub(super) struct Jobs {
+pub(super) struct FailoverJobs {
     attempts: BTreeMap<VmId, Attempt>,
     queue: StartQueue,
     permits: Arc<Semaphore>,
@@ -54,6 +54,7 @@ pub(super) struct Jobs {
 
 /// The current or the last job of a VM.
 struct Attempt {
+    /// `None` once the result has been collected.
     result: Option<oneshot::Receiver<Result<(), ApiError>>>,
     ended_at: Instant,
     /// How many takeovers in a row have failed, and why the last one has.
@@ -62,14 +63,14 @@ struct Attempt {
     reserved_memory: ByteSize,
 }
 
-impl Default for Jobs {
+impl Default for FailoverJobs {
     fn default() -> Self {
         let permits = Arc::new(Semaphore::new(CONCURRENCY));
         Self { attempts: BTreeMap::new(), queue: StartQueue::default(), permits }
     }
 }
 
-impl Jobs {
+impl FailoverJobs {
     /// Starts the work that is due, and adds the errors of its last attempts to the reports.
     pub(super) fn advance(&mut self, vms: &Vms, reports: &mut BTreeMap<String, StorageReport>) {
         self.collect_results();
@@ -125,6 +126,7 @@ impl Jobs {
         });
     }
 
+    /// Spawns the job of a VM, and tells it how much memory the other recent jobs are about to use.
     fn begin(&mut self, vms: &Vms, storage: String, vm: LeaseReport) {
         let last = self.attempts.remove(&vm.id);
         let reserving = self.attempts.values().filter(|attempt| {
@@ -143,14 +145,11 @@ impl Jobs {
             error: last.and_then(|last| last.error),
             reserved_memory: if reserves { vm.memory } else { ByteSize(0) },
         };
-        let work = Work {
+        let order =
+            FailoverOrder { storage, vm: vm.id.clone(), sequence: vm.sequence, reserved_memory };
+        let work = FailoverWork {
             vms: vms.clone(),
-            order: FailoverOrder {
-                storage,
-                vm: vm.id.clone(),
-                sequence: vm.sequence,
-                reserved_memory,
-            },
+            order,
             vm,
             last_error: attempt.error.clone(),
             queue: self.queue.clone(),
@@ -177,7 +176,7 @@ fn queue_entry(vm: &LeaseReport) -> (u64, VmId) {
 
 /// One takeover or start.
 #[derive(Clone)]
-struct Work {
+struct FailoverWork {
     vms: Vms,
     vm: LeaseReport,
     order: FailoverOrder,
@@ -187,7 +186,7 @@ struct Work {
     permits: Arc<Semaphore>,
 }
 
-impl Work {
+impl FailoverWork {
     async fn run(self) -> Result<(), ApiError> {
         let result = self.run_as_task().await;
         if result.is_ok() && self.vm.wanted == WantedState::Running {
@@ -202,20 +201,19 @@ impl Work {
         let is_takeover = self.vm.due == Some(DueWork::TakeOver);
         // A takeover that still cannot succeed gets no further task.
         if is_takeover && self.last_error.is_some() {
-            let dry_run = self.vms.query(self.takeover_request(), context.clone()).await;
-            dry_run?;
+            self.vms.query(self.takeover_request(), context.clone()).await?;
         }
 
         let action = if is_takeover { "guest.failover" } else { "guest.auto-start" };
         let target = format!("{}/{}:{}", context.node, Engine::Libvirt, self.vm.name);
         let task = TaskRecord::new(action, &target, task_subject(&self.vm.id)).by(ACTOR);
         let spec = JobSpec::uncancellable(task, Privilege::GuestRecover, NO_CANCEL);
-        let this = self.clone();
+        let work = self.clone();
         let job = self.vms.0.guests.jobs().start(spec, |job| async move {
             let summary = if is_takeover {
-                this.take_over(&context, &job).await?
+                work.take_over(&context, &job).await?
             } else {
-                this.restart(&context, &job).await?
+                work.restart(&context, &job).await?
             };
             Ok(Completion::ok(summary, ()))
         });
@@ -243,8 +241,10 @@ impl Work {
         let _cause = guests.expect_change(guest_key(id), ChangeCause::Recovery);
         match self.run_worker(self.takeover_request(), context, job).await {
             Ok(_) => self.report(job, &format!("{node} owns the VM")),
-            Err(Ending::Superseded(why)) => return Ok(format!("{name} was not taken over: {why}")),
-            Err(Ending::Failed(error)) => return Err(error),
+            Err(WorkerError::Superseded(why)) => {
+                return Ok(format!("{name} was not taken over: {why}"));
+            }
+            Err(WorkerError::Failed(error)) => return Err(error),
         }
 
         let started = match self.vm.wanted {
@@ -288,8 +288,8 @@ impl Work {
                 self.report(job, "the VM runs");
                 Ok(true)
             }
-            Ok(_) | Err(Ending::Superseded(_)) => Ok(false),
-            Err(Ending::Failed(error)) => Err(error),
+            Ok(_) | Err(WorkerError::Superseded(_)) => Ok(false),
+            Err(WorkerError::Failed(error)) => Err(error),
         }
     }
 
@@ -298,7 +298,7 @@ impl Work {
         request: VmRequest,
         context: &VmContext,
         job: &JobContext,
-    ) -> Result<VmDetails, Ending> {
+    ) -> Result<VmDetails, WorkerError> {
         let _permit = self.permits.acquire().await;
         let context = context.clone().in_task(job.id());
         // Dropping the input would cancel the worker.
@@ -308,7 +308,7 @@ impl Work {
                 VmEvent::Output(line) if warnings_in(&line).is_empty() => self.report(job, &line),
                 VmEvent::Output(warning) => job.report(&warning),
                 VmEvent::Done(Err(error)) if error.kind == VmErrorKind::Cancelled => {
-                    return Err(Ending::Superseded(error.message));
+                    return Err(WorkerError::Superseded(error.message));
                 }
                 VmEvent::Done(result) => return Ok(into_vm(self.vms.finish(result)?)?),
                 _ => {}
@@ -325,13 +325,13 @@ impl Work {
 }
 
 /// Why a worker has not done its work.
-enum Ending {
+enum WorkerError {
     /// Another node was faster, for this reason.
     Superseded(String),
     Failed(ApiError),
 }
 
-impl From<ApiError> for Ending {
+impl From<ApiError> for WorkerError {
     fn from(error: ApiError) -> Self {
         Self::Failed(error)
     }

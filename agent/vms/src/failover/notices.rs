@@ -83,9 +83,9 @@ impl FailoverNotices {
         let mut conditions = Vec::new();
         for report in reports.values() {
             let is_failing = report.problem.is_some();
-            conditions.extend(
-                report.vms.iter().filter_map(|vm| Condition::of(vm, is_failing, is_disarmed)),
-            );
+            for vm in &report.vms {
+                conditions.extend(Condition::of(vm, is_failing, is_disarmed));
+            }
         }
         self.first_seen.retain(|condition, _| conditions.contains(condition));
         for condition in conditions {

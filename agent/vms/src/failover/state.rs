@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_api::{ApiError, ApiResult};
 use peerage_guest::vm::failover::{
     FailoverHost, FailoverRequest, LeaseReport, LeaseState, StorageReport, WantedState,
 };
@@ -13,7 +13,7 @@ use tokio::sync::{Notify, watch};
 use tracing::warn;
 
 use crate::Vms;
-use crate::worker::{unexpected_outcome, wait_for_result};
+use crate::worker::{read_error, unexpected_outcome};
 
 #[derive(Default)]
 pub(crate) struct FailoverState {
@@ -47,11 +47,8 @@ impl Vms {
         let vms = self.clone();
         let request = VmRequest::Failover(FailoverRequest::KeepOff(id.clone()));
         peerage_base::task::spawn(async move {
-            let result = async {
-                let (events, _input) =
-                    vms.start_worker(request, vms.failover_context().await?).await?;
-                vms.finish(wait_for_result(events).await)
-            };
+            let result =
+                async { vms.run_without_job(request, vms.failover_context().await?).await };
             if let Err(error) = result.await {
                 warn!(%error, "cannot record the stop of a VM with failover");
             }
@@ -109,9 +106,8 @@ impl Vms {
         let Some(membership) = self.0.node.membership() else {
             return Ok(FailoverRecords::default());
         };
-        let read = membership.replica.read(FailoverRecords::read).await;
         let mut records =
-            read.map_err(|error| ApiError::new(ErrorCode::Busy, error.to_string()))?;
+            membership.replica.read(FailoverRecords::read).await.map_err(read_error)?;
         let roster = membership.roster();
         records.nodes.retain(|node, _| roster.is_current(node));
         Ok(records)

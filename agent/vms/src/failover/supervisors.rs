@@ -83,11 +83,8 @@ impl Relay {
             let error = self.run_worker().await;
             // Root may keep VMs off this storage or off this host, or the storage is gone.
             let is_needed = !matches!(error.kind, VmErrorKind::NotAllowed | VmErrorKind::NotFound);
-            self.publish(StorageReport {
-                vms: Vec::new(),
-                problem: Some(error.message),
-                is_needed,
-            });
+            let problem = Some(error.message);
+            self.publish(StorageReport { vms: Vec::new(), problem, is_needed });
             sleep(RESTART_DELAY).await;
         }
     }

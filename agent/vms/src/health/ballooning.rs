@@ -4,13 +4,12 @@
 use std::fs;
 use std::time::Duration;
 
-use peerage_guest::vm::{VmContext, VmError, VmOutcome, VmRequest};
+use peerage_guest::vm::{VmContext, VmOutcome, VmRequest};
 use peerage_inventory::Engine;
 use tokio::time::sleep;
 use tracing::debug;
 
 use crate::Vms;
-use crate::worker::wait_for_result;
 
 /// The time between two steps, as in Proxmox VE.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -26,8 +25,10 @@ impl Vms {
             let running = self.running_vms();
             let is_idle = at_rest.as_ref() == Some(&running) && !may_be_short_of_memory();
             if !is_idle && !running.is_empty() {
-                at_rest = match self.adjust_balloons().await {
-                    Ok(is_at_rest) => is_at_rest.then_some(running),
+                let worker = self.run_unattended(VmRequest::AdjustBalloons, VmContext::default());
+                at_rest = match worker.await {
+                    Ok(VmOutcome::Balloons { is_at_rest: true }) => Some(running),
+                    Ok(_) => None,
                     Err(error) => {
                         debug!(%error, "cannot resize the balloons");
                         None
@@ -42,14 +43,6 @@ impl Vms {
         let inventory = self.0.guests.inventory();
         let vms = inventory.guests.iter().filter(|guest| guest.engine == Engine::Libvirt);
         vms.filter(|vm| !vm.state.is_off()).map(|vm| vm.id.clone()).collect()
-    }
-
-    async fn adjust_balloons(&self) -> Result<bool, VmError> {
-        let helper = self.0.guests.helper();
-        let (events, _input) =
-            helper.start_vm_worker(VmRequest::AdjustBalloons, VmContext::default()).await?;
-        let outcome = wait_for_result(events).await?;
-        Ok(matches!(outcome, VmOutcome::Balloons { is_at_rest: true }))
     }
 }
 

@@ -62,6 +62,7 @@ pub(super) async fn find_conflicts(
     let Some(membership) = vms.0.node.membership() else { return ConflictReport::default() };
     let mut candidates = read_candidates(&membership, guests.keys().cloned().collect()).await;
     candidates.retain(|Candidate { vm, other, node }| {
+        // A candidate with the VM's own UUID is a duplicate, and any other is a restored copy.
         if vm == other {
             return *node != membership.me;
         }

@@ -95,9 +95,9 @@ impl Inspector {
     }
 
     pub(super) fn has_problems(&self) -> bool {
-        let has_problem =
-            |location: &Location| location.error.is_some() || !location.faults.is_empty();
-        self.error.is_some() || self.locations.values().any(has_problem)
+        let mut locations = self.locations.values();
+        self.error.is_some()
+            || locations.any(|location| location.error.is_some() || !location.faults.is_empty())
     }
 
     /// Returns a message for each disk of a VM that is missing or unavailable.

@@ -118,11 +118,23 @@ impl Monitor {
             guests.append(&mut containers);
         }
 
-        let mut outages = Outages::resume(self.outages.clone(), &self.boot_id, &guests);
-        self.inspect_if_due(&guests, &mut outages).await;
+        self.check_guests(&guests, container_error, status).await
+    }
+
+    /// Inspects the guests, repeats a failed start, and reports the problems. Returns the time of the
+    /// next pass, unless only a change calls for one.
+    async fn check_guests(
+        &mut self,
+        guests: &BTreeMap<VmId, Guest>,
+        container_error: Option<String>,
+        status: &mut HealthStatus,
+    ) -> Option<Instant> {
+        let mut outages = Outages::resume(self.outages.clone(), &self.boot_id, guests);
+        self.inspect_if_due(guests, &mut outages).await;
+        // This precedes the search, so that a start follows only a search in the synced replica.
         self.starter.poll_sync();
         let ConflictReport { conflicts, unchecked } =
-            find_conflicts(&self.vms, &guests, &outages).await;
+            find_conflicts(&self.vms, guests, &outages).await;
         for conflict in &conflicts {
             outages.supersede(&conflict.vm);
         }
@@ -133,11 +145,11 @@ impl Monitor {
                 self.vms.cancel_failover_start(&id);
             }
         }
-        self.starter.advance(&self.vms, &guests, &outages, &self.inspector, &unchecked).await;
+        self.starter.advance(&self.vms, guests, &outages, &self.inspector, &unchecked).await;
 
         let mut problems = Vec::new();
         let unresponsive = self.vms.0.guests.find_unresponsive_vms().await;
-        for (id, guest) in &guests {
+        for (id, guest) in guests {
             problems.extend(self.problems_of(id, guest, outages.of(id), &conflicts));
             // A VM is paused while its QEMU is busy with a snapshot of its memory.
             if guest.state == State::Running && unresponsive.contains(&guest.id) {
@@ -145,7 +157,7 @@ impl Monitor {
                 problems.push(self.new_problem(id, guest, VmProblemKind::Unresponsive, message));
             }
         }
-        self.update_frozen(&guests, &mut problems);
+        self.update_frozen(guests, &mut problems);
         status.problems = self.reporter.report(&self.vms, problems);
         status.error = self.inspector.error.clone().or(container_error);
         status.shutdown_problem.clone_from(&self.inspector.host.shutdown_problem);
@@ -168,16 +180,16 @@ impl Monitor {
         engine: Option<&SourceStatus>,
         containers: &BTreeMap<VmId, Guest>,
     ) -> Option<String> {
-        let known = self.outages.clone().filter(Outages::has_containers);
+        let container_outages = self.outages.clone().filter(Outages::has_containers);
         match engine {
             Some(engine) if engine.health == Health::Ok && is_current(engine) => {
-                if let Some(mut outages) = known.filter(|_| containers.is_empty()) {
+                if let Some(mut outages) = container_outages.filter(|_| containers.is_empty()) {
                     outages.forget_containers();
                     self.save(outages).await;
                 }
                 None
             }
-            _ if containers.is_empty() && known.is_none() => None,
+            _ if containers.is_empty() && container_outages.is_none() => None,
             Some(engine) if is_current(engine) && !containers.is_empty() => None,
             Some(engine) => Some(format!("{}: {}", Engine::Incus, engine.why)),
             None => Some("Incus or LXD does not run".to_owned()),
@@ -231,10 +243,8 @@ impl Monitor {
         }
         match outage {
             Some(Outage::Crashed) => {
-                found.push((
-                    VmProblemKind::Crashed,
-                    "its QEMU has crashed or was killed".to_owned(),
-                ));
+                let message = "its QEMU has crashed or was killed";
+                found.push((VmProblemKind::Crashed, message.to_owned()));
             }
             Some(Outage::NotStarted) if self.inspector.is_waiting_for_turn(id) => {}
             Some(Outage::NotStarted) => {

@@ -2,18 +2,20 @@
 
 use std::time::Duration;
 
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::ApiError;
 use peerage_crdt::Replica;
 use peerage_guest::vm::health::{VmProblem, VmProblemKind};
 use peerage_guest::vm::{BackupRequest, VmId, VmRequest};
 use peerage_inventory::{Guest, vm_index};
-use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
+use peerage_monitor_proto::tasks::TaskStatus;
 use peerage_node::replica::{Edits, Views, WriteFailure};
 use tokio::time::timeout;
 
 use super::status::HealthStatus;
 use crate::Vms;
 use crate::identity::{commit_edits, guest_key};
+use crate::job::vm_task;
+use crate::worker::failed;
 
 /// How long a caller waits for a new check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,7 +41,7 @@ impl Vms {
     pub async fn check_health(&self) -> Option<HealthStatus> {
         self.health()?;
         let state = &self.0.health;
-        state.requests.send_modify(|count| *count += 1);
+        state.request_check();
         let request = *state.requests.borrow();
         let mut statuses = state.status.subscribe();
         let served = statuses.wait_for(|status| status.served_requests >= Some(request));
@@ -62,20 +64,16 @@ impl Vms {
         for problem in &problems {
             if problem.kind == VmProblemKind::RestoredCopy {
                 let id = id.clone();
-                let written = self
-                    .edit_index(move |replica| {
-                        vm_index::unlink_edits(replica, |original, _| original == id.as_str())
-                    })
-                    .await;
-                written.map_err(|why| ApiError::new(ErrorCode::Failed, why.to_string()))?;
+                let unlink = self.edit_index(move |replica| {
+                    vm_index::unlink_edits(replica, |original, _| original == id.as_str())
+                });
+                unlink.await.map_err(|why| failed(why.to_string()))?;
             } else {
                 self.0.guests.power.note_stop_request(guest_key(id));
             }
 
             let node = &self.0.node;
-            let target = format!("{}/{}:{}", node.name(), id.engine(), problem.name);
-            let subject = format!("guest/{}/{id}", id.engine());
-            let task = TaskRecord::new("guest.acknowledge", &target, subject).by(user);
+            let task = vm_task("guest.acknowledge", &node.name(), id, &problem.name).by(user);
             node.tasks().record(task, TaskStatus::Ok, &problem.message);
         }
         if !problems.is_empty() {

@@ -100,13 +100,7 @@ impl Starter {
             }
 
             retry.begin(now);
-            let request = PowerRequest {
-                guest: guest.full_key(),
-                action: Action::Start,
-                timeout: None,
-                operation: PowerRequest::new_id(),
-                by: "onboot".to_owned(),
-            };
+            let request = PowerRequest::new(guest.full_key(), Action::Start, "onboot".to_owned());
             match vms.0.guests.power.start(request).await {
                 Ok(job) => self.running = Some((id.clone(), job)),
                 Err(error) => retry.error = Some(error.message),

@@ -13,17 +13,11 @@ use peerage_monitor_proto::tasks::TaskRecord;
 
 use super::writer::{WRITE_TIMEOUT, cancelled_error, copy, wait_for_result};
 use super::{ImageLocation, ImageSource, Images};
+use crate::job::CANCEL_EFFECT;
 use crate::{ImportJob, Vms, unexpected_outcome};
 
 /// How long an import may accept no data. It first zeroes its volumes on thick LVM.
 const IMPORT_WRITE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-
-/// The data for a worker.
-struct Upload<S> {
-    source: S,
-    size: Option<u64>,
-    write_timeout: Duration,
-}
 
 impl Images {
     /// Lists the archives on a storage, even if that is full or read-only.
@@ -72,9 +66,8 @@ impl Images {
             let summary =
                 format!("added the archive {}/{name} on {}", storage.as_str(), context.node);
             let request = VmRequest::Import(ImportRequest::Store(storage.into(), name, size));
-            let outcome = Upload { source, size, write_timeout: WRITE_TIMEOUT }
-                .feed(&vms, request, context, &job)
-                .await?;
+            let outcome =
+                feed_worker(&vms, request, context, &job, source, size, WRITE_TIMEOUT).await?;
             Ok(Completion::ok(summary, into_archive(outcome)?).stored())
         }))
     }
@@ -113,31 +106,30 @@ impl Images {
     ) -> JobWaiter<VmResult> {
         let vms = self.vms.clone();
         self.vms.start_import(import, move |request, context, job| async move {
-            Upload { source, size, write_timeout: IMPORT_WRITE_TIMEOUT }
-                .feed(&vms, request, context, &job)
-                .await
+            feed_worker(&vms, request, context, &job, source, size, IMPORT_WRITE_TIMEOUT).await
         })
     }
 }
 
-impl<S: ImageSource> Upload<S> {
-    /// Runs a worker on this data. A failure is reported once the worker has cleaned up.
-    async fn feed(
-        self,
-        vms: &Vms,
-        request: VmRequest,
-        context: VmContext,
-        job: &JobContext,
-    ) -> Result<VmOutcome, ApiError> {
-        let (mut events, mut input) = vms.start_worker(request, context.in_task(job.id())).await?;
-        let error = tokio::select! {
-            result = wait_for_result(vms, &mut events, Some(job)) => return result,
-            Err(error) = copy(self.source, &mut input, self.size, self.write_timeout, job) => error,
-            () = job.cancelled() => cancelled_error(),
-        };
-        drop(input);
-        wait_for_result(vms, &mut events, Some(job)).await.map_err(|_| error)
-    }
+/// Runs a worker on the data of `source`. A failure is reported once the worker has cleaned up.
+async fn feed_worker(
+    vms: &Vms,
+    request: VmRequest,
+    context: VmContext,
+    job: &JobContext,
+    source: impl ImageSource,
+    size: Option<u64>,
+    write_timeout: Duration,
+) -> Result<VmOutcome, ApiError> {
+    let (mut events, mut input) = vms.start_worker(request, context.in_task(job.id())).await?;
+    let error = tokio::select! {
+        result = wait_for_result(vms, &mut events, Some(job)) => return result,
+        Err(error) = copy(source, &mut input, size, write_timeout, job) => error,
+        () = job.cancelled() => cancelled_error(),
+    };
+    // Dropping the input cancels the worker.
+    drop(input);
+    wait_for_result(vms, &mut events, Some(job)).await.map_err(|_| error)
 }
 
 fn into_archive(outcome: VmOutcome) -> Result<Archive, ApiError> {
@@ -150,6 +142,5 @@ fn into_archive(outcome: VmOutcome) -> Result<Archive, ApiError> {
 fn job_spec(action: &str, storage: &StorageId, name: &ArchiveName, user: &str) -> JobSpec {
     let target = format!("{}/{name}", storage.as_str());
     let record = TaskRecord::new(action, &target, format!("settings/{}", storage.path()));
-    let effect = "the work so far is undone; a task that is too far along for that runs to its end";
-    JobSpec::cancellable(record.by(user), Privilege::SettingsImages, effect)
+    JobSpec::cancellable(record.by(user), Privilege::SettingsImages, CANCEL_EFFECT)
 }

@@ -70,8 +70,7 @@ pub(super) async fn download_text(
     url: DownloadUrl,
     allows_local: bool,
 ) -> Result<String, ApiError> {
-    let text = timeout(STALL_TIMEOUT, read_text(egress, url, allows_local)).await;
-    text.unwrap_or_else(|_| Err(stall_error()))
+    timeout(STALL_TIMEOUT, read_text(egress, url, allows_local)).await.map_err(|_| stall_error())?
 }
 
 async fn read_text(
@@ -89,5 +88,5 @@ async fn read_text(
             return Err(ApiError::new(ErrorCode::BadRequest, message));
         }
     }
-    decode_text(&bytes).map_err(|error| ApiError::new(ErrorCode::BadRequest, error.to_string()))
+    decode_text(&bytes).map_err(bad_request)
 }

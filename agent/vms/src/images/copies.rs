@@ -8,7 +8,7 @@ use bytes::Bytes;
 use peerage_api::guests::images::{
     Checksum, Image, ImageName, ImageRef, ImageTask, StorageId, UPLOAD_CHUNK_BYTES,
 };
-use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_api::{ApiError, ApiResult};
 use peerage_guest::vm::{ImageImport, VmEvent, VmRequest};
 use peerage_helper::{VmEvents, VmInput};
 use peerage_jobs::JobContext;
@@ -17,8 +17,9 @@ use tokio::net::UnixStream;
 use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit};
 
 use super::source::ImageSource;
-use super::writer::{ImageWriter, cancelled_error};
+use super::writer::{ImageWriter, unless_cancelled};
 use super::{Images, TRANSFER_CANCELLATION, job_spec};
+use crate::worker::failed;
 use crate::{Vms, unexpected_outcome};
 
 /// A lock for each image that is being fetched, so that several new VMs share one transfer.
@@ -85,7 +86,7 @@ impl Images {
 
         let socket = std::os::unix::net::UnixStream::from(socket);
         let data = socket.set_nonblocking(true).and_then(|()| UnixStream::from_std(socket));
-        let data = data.map_err(|error| ApiError::new(ErrorCode::Failed, error.to_string()))?;
+        let data = data.map_err(|error| failed(error.to_string()))?;
         let vms = self.vms.clone();
         Ok(OutgoingImage { vms, events, data: Some(data), _input: input, _permit: permit })
     }
@@ -103,7 +104,7 @@ impl Images {
         job: &JobContext,
     ) -> Result<Image, ApiError> {
         let _permit = self.acquire_permit()?;
-        let storage = self.find_storage(&image.storage().to_owned().into()).await?;
+        let storage = self.find_storage(&storage_of(image)).await?;
         let order = ImageImport {
             size: Some(size),
             checksum: Some(checksum),
@@ -124,7 +125,7 @@ impl Images {
         user: &str,
         copy: impl FnOnce(JobContext) -> F,
     ) -> Result<ImageTask, ApiError> {
-        let storage = self.find_storage(&image.storage().to_owned().into()).await?;
+        let storage = self.find_storage(&storage_of(image)).await?;
         let location = storage.location.clone();
         let spec = job_spec("image.copy", image, user, TRANSFER_CANCELLATION);
         let waiter = self.jobs.start(spec, |job| {
@@ -148,10 +149,7 @@ impl Images {
         if lock.try_lock().is_err() {
             job.report(&format!("waiting for another task, which is fetching {image}"));
         }
-        let _guard = tokio::select! {
-            guard = lock.lock() => guard,
-            () = job.cancelled() => return Err(cancelled_error()),
-        };
+        let _guard = unless_cancelled(job, lock.lock()).await?;
         if self.find(image).await?.is_some() {
             return Ok(());
         }
@@ -167,7 +165,7 @@ impl Images {
     /// # Errors
     /// The image would not fit, or the helper refuses.
     pub async fn check_room(&self, image: &ImageRef, size: u64) -> ApiResult<()> {
-        let storage = self.find_storage(&image.storage().to_owned().into()).await?;
+        let storage = self.find_storage(&storage_of(image)).await?;
         let order = ImageImport { size: Some(size), ..storage.order(image.name().as_str()) };
         match self.vms.query(VmRequest::ImportImage(order), storage.context).await {
             // Another job has added the image since the caller looked for it.
@@ -181,7 +179,11 @@ impl Images {
     /// # Errors
     /// As for [`list`](Self::list).
     pub async fn find(&self, image: &ImageRef) -> Result<Option<Image>, ApiError> {
-        let list = self.list(&image.storage().to_owned().into()).await?;
+        let list = self.list(&storage_of(image)).await?;
         Ok(list.all().find(|listed| listed.name == image.name()).cloned())
     }
+}
+
+fn storage_of(image: &ImageRef) -> StorageId {
+    image.storage().to_owned().into()
 }

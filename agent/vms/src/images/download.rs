@@ -14,8 +14,9 @@ use peerage_settings::effective_fields;
 
 use super::checksums::{ChecksumSource, download_text};
 use super::source::download_error;
-use super::writer::{ImageWriter, cancelled_error};
+use super::writer::{ImageWriter, unless_cancelled};
 use super::{ActiveStorage, Images, TRANSFER_CANCELLATION, bad_request, job_spec};
+use crate::worker::read_error;
 
 /// The hint for a failed download of an image of the catalog from a mirror.
 const MIRROR_HINT: &str = "check that the mirror in the setting `images` works and has this file: \
@@ -60,7 +61,7 @@ impl BuildLookup {
     }
 }
 
-enum Outcome {
+enum DownloadOutcome {
     Added(Image),
     /// The image that would be replaced is from the same file.
     UpToDate(Image),
@@ -77,7 +78,7 @@ pub async fn catalog_mirror(membership: &Membership) -> Result<Option<String>, A
         let fields = effective_fields(&path, replica.document(&path)?, &roster);
         Some(fields.get("mirror")?.as_str()?.to_owned())
     });
-    read.await.map_err(|error| ApiError::new(ErrorCode::Busy, error.to_string()))
+    read.await.map_err(read_error)
 }
 
 impl Images {
@@ -102,8 +103,8 @@ impl Images {
         let waiter = self.jobs.start(spec, |job| async move {
             let _permit = permit;
             match images.download(download, &job).await? {
-                Outcome::Added(image) => Ok(storage.into_completion(image)),
-                Outcome::UpToDate(image) => {
+                DownloadOutcome::Added(image) => Ok(storage.into_completion(image)),
+                DownloadOutcome::UpToDate(image) => {
                     let summary =
                         format!("the image {} is up to date", storage.image(&image.name)?);
                     let result = StoredImage { location: storage.location, image };
@@ -176,7 +177,7 @@ impl Images {
         &self,
         download: CheckedDownload,
         job: &JobContext,
-    ) -> Result<Outcome, ApiError> {
+    ) -> Result<DownloadOutcome, ApiError> {
         let CheckedDownload {
             storage,
             order,
@@ -193,24 +194,20 @@ impl Images {
         };
 
         if let Some(lookup) = lookup {
-            let build = tokio::select! {
-                build = lookup.run(&egress, allows_local) => build.map_err(add_hint)?,
-                () = job.cancelled() => return Err(cancelled_error()),
-            };
+            let build = unless_cancelled(job, lookup.run(&egress, allows_local)).await?;
+            let build = build.map_err(add_hint)?;
             url = DownloadUrl::parse(&build.url).map_err(bad_request)?;
             if matches!(checksum, ChecksumSource::Known(None)) {
                 checksum = ChecksumSource::parse(None, Some(build.checksum_url), &url.file_name())?;
             }
         }
-        let checksum = tokio::select! {
-            checksum = checksum.resolve(&egress, allows_local) => checksum.map_err(add_hint)?,
-            () = job.cancelled() => return Err(cancelled_error()),
-        };
+        let checksum = unless_cancelled(job, checksum.resolve(&egress, allows_local)).await?;
+        let checksum = checksum.map_err(add_hint)?;
         if order.replaces
             && let Some(checksum) = &checksum
             && let Some(image) = self.find_made_from(&order, checksum).await?
         {
-            return Ok(Outcome::UpToDate(image));
+            return Ok(DownloadOutcome::UpToDate(image));
         }
 
         job.report(&format!("the node is downloading {url}"));
@@ -219,18 +216,14 @@ impl Images {
         let downloading = egress.download(url, rules, |origin: &str| {
             job.report(&format!("the server redirects to {origin}"))
         });
-        let response = tokio::select! {
-            response = downloading => {
-                response.map_err(download_error).map_err(add_hint)?
-            }
-            () = job.cancelled() => return Err(cancelled_error()),
-        };
+        let response = unless_cancelled(job, downloading).await?;
+        let response = response.map_err(download_error).map_err(add_hint)?;
 
         // Only the server knows the size that must fit, so this worker starts after its response.
         let size = response.size();
         let order = ImageImport { size, checksum, ..order };
         let writer = ImageWriter::open(&self.vms, order, storage.context).await?;
-        writer.store(response, size, job).await.map(Outcome::Added)
+        writer.store(response, size, job).await.map(DownloadOutcome::Added)
     }
 
     /// Returns the image that an order would replace, if it is from the file with this checksum.

@@ -76,10 +76,11 @@ impl Images {
         let ActiveStorage { location, context } = self.find_storage(id).await?;
         let id = id.as_str().to_owned();
         let outcome = self.vms.query(VmRequest::ListAllImages(id), context).await;
-        let VmOutcome::Images(all) = outcome? else {
+        let VmOutcome::Images(listed) = outcome? else {
             return Err(unexpected_outcome());
         };
-        let (container_images, images) = all.into_iter().partition(|image| image.name.is_rootfs());
+        let (container_images, images) =
+            listed.into_iter().partition(|image| image.name.is_rootfs());
         Ok(ImageList { location, images, container_images })
     }
 
@@ -150,12 +151,8 @@ impl Images {
         let location = storage.location.clone();
 
         let vms = self.vms.clone();
-        let spec = job_spec(
-            "image.remove",
-            &image,
-            user,
-            "the image is kept, unless it is already deleted",
-        );
+        let effect = "the image is kept, unless it is already deleted";
+        let spec = job_spec("image.remove", &image, user, effect);
         let waiter = self.jobs.start(spec, |job| async move {
             let ActiveStorage { location, context } = storage;
             let summary = if location.shared {
@@ -186,11 +183,8 @@ impl Images {
     /// All are taken.
     pub fn acquire_permit(&self) -> Result<OwnedSemaphorePermit, ApiError> {
         self.transfers.clone().try_acquire_owned().map_err(|_| {
-            ApiError::new(
-                ErrorCode::Busy,
-                format!("the node is already receiving {TRANSFERS_MAX} images"),
-            )
-            .hint("try again when one of them has ended")
+            let message = format!("the node is already receiving {TRANSFERS_MAX} images");
+            ApiError::new(ErrorCode::Busy, message).hint("try again when one of them has ended")
         })
     }
 }

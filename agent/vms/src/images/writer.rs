@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use super::into_image;
 use super::source::ImageSource;
+use crate::worker::failed;
 use crate::{Vms, unexpected_outcome};
 
 /// How long a source may send nothing. It is longer than a forwarded upload may take to resume.
@@ -94,18 +95,10 @@ pub(super) async fn wait_for_result(
     job: Option<&JobContext>,
 ) -> Result<VmOutcome, ApiError> {
     loop {
-        match events.next().await {
-            VmEvent::Done(result) => return vms.finish(result),
-            VmEvent::Output(line) => {
-                if let Some(job) = job {
-                    job.report(&line);
-                }
-            }
-            VmEvent::Progress(done, total) => {
-                if let Some(job) = job {
-                    job.set_progress(done, total);
-                }
-            }
+        match (events.next().await, job) {
+            (VmEvent::Done(result), _) => return vms.finish(result),
+            (VmEvent::Output(line), Some(job)) => job.report(&line),
+            (VmEvent::Progress(done, total), Some(job)) => job.set_progress(done, total),
             _ => {}
         }
     }
@@ -147,20 +140,28 @@ pub(super) async fn copy(
     timeout(write_timeout, input.finish()).await.map(drop).map_err(|_| hung_error())
 }
 
+/// Returns the output of `work`, or an error as soon as the job is cancelled.
+pub(super) async fn unless_cancelled<T>(
+    job: &JobContext,
+    work: impl Future<Output = T>,
+) -> Result<T, ApiError> {
+    tokio::select! {
+        output = work => Ok(output),
+        () = job.cancelled() => Err(cancelled_error()),
+    }
+}
+
 pub(super) fn cancelled_error() -> ApiError {
     ApiError::new(ErrorCode::Refused, "the transfer was cancelled")
 }
 
 pub(super) fn stall_error() -> ApiError {
     let limit = HumanDuration(STALL_TIMEOUT);
-    ApiError::new(
-        ErrorCode::Failed,
-        format!("the transfer was stopped, because no data arrived for {limit}"),
-    )
-    .hint("check the connection, and add the image again")
+    failed(format!("the transfer was stopped, because no data arrived for {limit}"))
+        .hint("check the connection, and add the image again")
 }
 
 fn hung_error() -> ApiError {
-    ApiError::new(ErrorCode::Failed, "the storage has stopped responding")
+    failed("the storage has stopped responding")
         .hint("`peerage storage list` shows the state of each storage")
 }

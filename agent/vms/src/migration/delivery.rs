@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::ApiError;
 use peerage_guest::vm::{VmContext, VmDetails, VmRequest};
 use peerage_guests::ChangeCause;
 use peerage_jobs::JobContext;
@@ -18,7 +18,7 @@ use super::tracker::check_not_drained;
 use crate::Vms;
 use crate::identity::guest_key;
 use crate::job::not_started;
-use crate::worker::wait_for_result;
+use crate::worker::failed;
 
 /// Where a new VM goes.
 pub struct Delivery {
@@ -64,7 +64,7 @@ impl Vms {
                 error = error.message
             ),
         };
-        Err(ApiError::new(ErrorCode::Failed, message))
+        Err(failed(message))
     }
 
     /// Has `target` start a VM that was delivered to it. `by` names the user.
@@ -84,8 +84,7 @@ impl Vms {
     async fn ask_target(&self, target: NodeId, request: &Request) -> Result<(), ApiError> {
         let membership = self.0.node.membership().ok_or_else(connection_lost_error)?;
         let opened = Control::open(&membership, target, BulkRoute::Direct, request).await;
-        let mut control =
-            opened.map_err(|check| ApiError::new(ErrorCode::Failed, check.message))?;
+        let mut control = opened.map_err(|check| failed(check.message))?;
         read::<Result<(), ApiError>>(&mut control.recv).await.ok_or_else(connection_lost_error)?
     }
 
@@ -106,10 +105,10 @@ impl Vms {
             device_nodes: Arc::new(device_nodes.into_iter().collect()),
         };
 
-        let mut measured = Measurements::default();
-        let checks = Box::pin(self.check_or_migrate(&order, Some(job), &mut measured)).await;
+        let mut measurements = Measurements::default();
+        let checks = Box::pin(self.check_or_migrate(&order, Some(job), &mut measurements)).await;
         if let Some(why) = checks.failure() {
-            return Err(ApiError::new(ErrorCode::Failed, why.to_string()));
+            return Err(failed(why.to_string()));
         }
         // The VM has moved even if the target lists it late.
         self.wait_until_listed(&order).await;
@@ -121,13 +120,8 @@ impl Vms {
         let key = guest_key(&vm.id);
         let _cause_guard = self.0.guests.expect_change(key.clone(), ChangeCause::Removal);
         let request = VmRequest::Remove(vm.id.clone(), vm.name.clone());
-        // Dropping the worker's input would cancel it.
-        let (events, _input) = self.start_worker(request, context).await?;
-        self.finish(wait_for_result(events).await)?;
-        self.0
-            .guests
-            .wait_for_listing(key.engine, |inventory| inventory.guest(&key).is_none())
-            .await;
+        self.run_without_job(request, context).await?;
+        self.0.guests.wait_until_unlisted(&key).await;
         // A recovery ends the permissions and tags of removed VMs.
         self.request_recovery();
         Ok(())
@@ -135,5 +129,5 @@ impl Vms {
 }
 
 fn connection_lost_error() -> ApiError {
-    ApiError::new(ErrorCode::Failed, "the connection with its node was lost")
+    failed("the connection with its node was lost")
 }

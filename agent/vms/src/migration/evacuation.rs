@@ -4,12 +4,12 @@
 //! maintenance. Their code calls this module through the [`Migrator`] trait.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use peerage_api::ApiError;
 use peerage_api::guests::migration::explain_no_target;
-use peerage_api::{ApiError, ErrorCode};
 use peerage_guests::{Departure, Migrator, StopCheck};
 use peerage_inventory::{Guest, GuestKey};
 use peerage_mesh::BulkRoute;
@@ -17,8 +17,8 @@ use peerage_types::id::NodeId;
 use tokio::time::timeout;
 
 use super::candidates::Search;
-use super::outgoing::MigrationOrder;
 use super::protocol::{Control, Request, Returned, read};
+use crate::worker::failed;
 use crate::{Shared, Vms};
 
 /// Interval at which a migration checks whether its drain has been stopped.
@@ -30,18 +30,6 @@ pub(crate) struct WeakVms(pub(crate) Weak<Shared>);
 impl WeakVms {
     fn upgrade(&self) -> Result<Vms, ApiError> {
         self.0.upgrade().map(Vms).ok_or_else(|| failed("the agent is shutting down"))
-    }
-
-    async fn build_order(&self, guest: &Guest, target: NodeId) -> Result<MigrationOrder, ApiError> {
-        let settings = self.upgrade()?.settings().await?;
-        let bwlimit = settings.migration.bwlimit;
-        Ok(MigrationOrder {
-            guest: guest.clone(),
-            target,
-            storage: None,
-            bwlimit,
-            device_nodes: Arc::default(),
-        })
     }
 }
 
@@ -61,10 +49,8 @@ impl Migrator for WeakVms {
     ) -> Result<NodeId, Departure> {
         let vms = self.upgrade().map_err(|error| Departure::Failed(error.message))?;
         // The order's target is a placeholder, which the search replaces with each candidate.
-        let order = self
-            .build_order(guest, vms.0.node.id())
-            .await
-            .map_err(|error| Departure::Failed(error.message))?;
+        let order = vms.default_order(guest.clone(), vms.0.node.id()).await;
+        let order = order.map_err(|error| Departure::Failed(error.message))?;
         let candidates = vms
             .check_candidates(&order, |node| !failed.contains(node), assigned, Search::First)
             .await;
@@ -90,7 +76,7 @@ impl Migrator for WeakVms {
         is_stopped: StopCheck<'_>,
     ) -> Result<(), ApiError> {
         let vms = self.upgrade()?;
-        let order = self.build_order(guest, target).await?;
+        let order = vms.default_order(guest.clone(), target).await?;
         let job = vms.start_migration(order, by);
         // Each timeout means that the job is still running.
         while timeout(STOP_INTERVAL, job.clone().wait()).await.is_err() {
@@ -111,13 +97,7 @@ impl Migrator for WeakVms {
         let mut control = Control::open(&membership, host, BulkRoute::Direct, &request)
             .await
             .map_err(|check| failed(check.message))?;
-        match read::<Returned>(&mut control.recv).await {
-            Some(result) => result,
-            None => Err(failed(format!("the connection with {name} was lost"))),
-        }
+        let response = read::<Returned>(&mut control.recv).await;
+        response.ok_or_else(|| failed(format!("the connection with {name} was lost")))?
     }
-}
-
-fn failed(message: impl Into<String>) -> ApiError {
-    ApiError::new(ErrorCode::Failed, message)
 }

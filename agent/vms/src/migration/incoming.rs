@@ -2,14 +2,13 @@
 //!
 //! A *bulk connection* is a QUIC connection of its own for a large transfer. Each has one request:
 //! to receive a VM, to settle (finish or undo) an interrupted migration, to migrate a guest back
-//! to the member that asks, to start a clone, or to find or send a backup. A privileged *worker* process receives the
-//! VM, and a *session* relays between that worker and the source's.
+//! to the member that asks, to start a clone, or to find or send a backup. A privileged *worker*
+//! process receives the VM, and a *session* relays between that worker and the source's.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use data_encoding::BASE64;
-use peerage_api::{ApiError, ErrorCode};
 use peerage_base::task::spawn;
 use peerage_guest::vm::{VmError, VmErrorKind, VmEvent, VmId, VmRequest};
 use peerage_guests::Arrival;
@@ -21,13 +20,13 @@ use peerage_types::id::NodeId;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::outgoing::MigrationOrder;
 use super::protocol::{Control, Frame, Request, Returned, VmHistory, read};
 use super::proxy::Meter;
 use super::session::{Role, Session};
 use super::tracker::check_not_drained;
 use crate::Vms;
 use crate::identity::guest_key;
+use crate::worker::failed;
 
 /// Maximum number of connections of one member. The helper limits the workers of all together.
 const CONNECTIONS_PER_PEER_MAX: usize = 16;
@@ -126,12 +125,8 @@ impl Vms {
 
         let mut history_to_import = Some(history);
         let mut migration_id: Option<VmId> = None;
-        let session = Session {
-            membership,
-            control,
-            meter: Arc::new(Meter::unlimited()),
-            role: Role::Target,
-        };
+        let meter = Arc::new(Meter::unlimited());
+        let session = Session { membership, control, meter, role: Role::Target };
         session
             .run(worker, |event| {
                 // The history is imported once, when the worker confirms which VM it receives.
@@ -203,21 +198,14 @@ impl Vms {
     /// ends its maintenance with `peerage node resume`.
     async fn return_guest(&self, guest: &GuestKey, control: &Control, by: String) -> Returned {
         let guest = self.0.guests.local_guest(guest).await?;
-        let bwlimit = self.settings().await?.migration.bwlimit;
-        let order = MigrationOrder {
-            guest,
-            target: control.bulk.peer,
-            storage: None,
-            bwlimit,
-            device_nodes: Arc::default(),
-        };
+        let order = self.default_order(guest, control.bulk.peer).await?;
         let job = self.start_migration(order, &by);
         tokio::select! {
             result = job.clone().wait() => result.map(drop),
             // The resume was cancelled, or its agent has stopped.
             _ = control.bulk.connection.closed() => {
                 self.cancel_job(&job, &by).await;
-                Err(ApiError::new(ErrorCode::Failed, "the operation was cancelled"))
+                Err(failed("the operation was cancelled"))
             }
         }
     }

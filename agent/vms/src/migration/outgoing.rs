@@ -11,17 +11,19 @@ use std::time::Duration;
 
 use peerage_access_proto::Privilege;
 use peerage_api::guests::migration::{CheckKind, MigrationChecks, MigrationResult};
-use peerage_api::{ApiError, ErrorCode, HumanDuration};
+use peerage_api::{ApiError, HumanDuration};
 use peerage_guest::vm::{ByteSize, CheckResult, MigrationCheck, VmId};
 use peerage_guest::{EngineMigration, GuestError};
 use peerage_inventory::{Engine, Guest, GuestKey};
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter};
-use peerage_monitor_proto::tasks::{TaskRecord, warning_line};
+use peerage_monitor_proto::tasks::warning_line;
 use peerage_types::id::NodeId;
 use tokio::time::{Instant, timeout};
 
 use super::tracker::check_not_drained;
 use crate::Vms;
+use crate::job::guest_task;
+use crate::worker::failed;
 
 const CANCEL_EFFECT: &str = "the VM stays on its node, unless that has already released it";
 const NO_LOCAL_MOVE: &str = "the VM is already on that node: move its disks with `peerage guest set \
@@ -56,26 +58,19 @@ pub(super) struct Measurements {
 impl Vms {
     /// Makes the checks of a migration, and changes nothing.
     pub async fn check_migration(&self, order: &MigrationOrder) -> MigrationChecks {
-        let mut measured = Measurements::default();
-        let dry_run = Box::pin(self.check_or_migrate(order, None, &mut measured));
-        match timeout(CHECK_TIMEOUT, dry_run).await {
-            Ok(checks) => checks,
-            Err(_) => {
-                let limit = HumanDuration(CHECK_TIMEOUT);
-                let message = format!(
-                    "libvirt or a storage on one of the nodes has not answered within {limit}"
-                );
-                CheckKind::State.unknown(message).into()
-            }
-        }
+        let mut measurements = Measurements::default();
+        let dry_run = Box::pin(self.check_or_migrate(order, None, &mut measurements));
+        timeout(CHECK_TIMEOUT, dry_run).await.unwrap_or_else(|_| {
+            let limit = HumanDuration(CHECK_TIMEOUT);
+            let message =
+                format!("libvirt or a storage on one of the nodes has not answered within {limit}");
+            CheckKind::State.unknown(message).into()
+        })
     }
 
     /// Starts the job, which makes the checks again.
     pub fn start_migration(&self, order: MigrationOrder, by: &str) -> JobWaiter<MigrationResult> {
-        let key = order.guest.full_key();
-        let subject = format!("guest/{}/{}", key.engine, key.key);
-        let name = self.qualified_name(&key, &order.guest.name);
-        let task = TaskRecord::new("guest.migrate", &name, subject).by(by);
+        let task = guest_task("guest.migrate", &self.0.node.name(), &order.guest).by(by);
         let spec = if order.guest.is_manageable() {
             JobSpec::cancellable(task, Privilege::GuestMigrate, CANCEL_EFFECT)
         } else {
@@ -92,8 +87,14 @@ impl Vms {
         }
     }
 
-    pub(super) fn qualified_name(&self, guest: &GuestKey, name: &str) -> String {
-        format!("{}/{}:{name}", self.0.node.name(), guest.engine)
+    /// Returns the order for a migration that keeps the storages and follows the cluster's settings.
+    pub(super) async fn default_order(
+        &self,
+        guest: Guest,
+        target: NodeId,
+    ) -> Result<MigrationOrder, ApiError> {
+        let bwlimit = self.settings().await?.migration.bwlimit;
+        Ok(MigrationOrder { guest, target, storage: None, bwlimit, device_nodes: Arc::default() })
     }
 
     async fn run_migration(
@@ -102,7 +103,7 @@ impl Vms {
         job: JobContext,
     ) -> Result<Completion<MigrationResult>, ApiError> {
         let start = Instant::now();
-        let mut measured = Measurements::default();
+        let mut measurements = Measurements::default();
         let key = order.guest.full_key();
         let node = match self.0.node.membership() {
             Some(membership) => membership.roster().name_of(&order.target),
@@ -111,11 +112,11 @@ impl Vms {
         let name = order.guest.name.clone();
 
         job.report(&format!("migrating {name} to {node}"));
-        let checks = Box::pin(self.check_or_migrate(&order, Some(&job), &mut measured)).await;
+        let checks = Box::pin(self.check_or_migrate(&order, Some(&job), &mut measurements)).await;
         if let Some(why) = checks.failure() {
-            return Err(ApiError::new(ErrorCode::Failed, why));
+            return Err(failed(why));
         }
-        let Measurements { downtime_ms, bytes } = measured;
+        let Measurements { downtime_ms, bytes } = measurements;
         let elapsed = start.elapsed();
 
         if !self.wait_until_listed(&order).await {
@@ -151,8 +152,7 @@ impl Vms {
         let MigrationOrder { guest, target, .. } = order;
         let guests = &self.0.guests;
         let key = guest.full_key();
-        let departure =
-            guests.wait_for_listing(key.engine, |inventory| inventory.guest(&key).is_none());
+        let departure = guests.wait_until_unlisted(&key);
         let arrival = guests.wait_for_remote_listing(*target, |inventory| {
             inventory
                 .guest(&key)
@@ -168,7 +168,7 @@ impl Vms {
         &self,
         order: &MigrationOrder,
         job: Option<&JobContext>,
-        measured: &mut Measurements,
+        measurements: &mut Measurements,
     ) -> MigrationChecks {
         let Some(membership) = self.0.node.membership() else {
             return CheckKind::State.failed("this node is standalone").into();
@@ -184,14 +184,13 @@ impl Vms {
         } else if guest.is_manageable()
             && let Ok(vm) = guest.id.parse::<VmId>()
         {
-            self.send_vm(&membership, order, &vm, job, measured).await
+            self.send_vm(&membership, order, &vm, job, measurements).await
         } else if matches!(guest.engine, Engine::Pve | Engine::Incus) {
             self.check_or_migrate_in_engine(order, &target_name, job).await
         } else {
             let engine = guest.engine;
-            Err(CheckKind::State
-                .failed(format!("{engine} guests cannot be migrated"))
-                .for_any_target())
+            let message = format!("{engine} guests cannot be migrated");
+            Err(CheckKind::State.failed(message).for_any_target())
         };
 
         let mut checks = result.unwrap_or_else(MigrationChecks::from);
@@ -232,14 +231,12 @@ impl Vms {
         job: Option<&JobContext>,
     ) -> Result<MigrationChecks, MigrationCheck> {
         let MigrationOrder { guest, storage, bwlimit, .. } = order.clone();
-        let is_running = !guest.state.is_off();
-        let target = target.to_owned();
         let migration = EngineMigration {
             guest: (&guest).into(),
-            target,
+            target: target.to_owned(),
             storage,
             bwlimit,
-            is_running,
+            is_running: !guest.state.is_off(),
             is_dry_run: job.is_none(),
         };
         let report = |line: &str| {

@@ -70,8 +70,8 @@ impl Vms {
         let membership = self.0.node.membership().ok_or_else(unexpected_outcome)?;
         let name = membership.roster().name_of(&peer);
 
-        let send = Request::SendBackup { id: id.clone(), is_dry_run: context.is_dry_run };
-        let control = self.dial(&membership, peer, &send).await?;
+        let send_request = Request::SendBackup { id: id.clone(), is_dry_run: context.is_dry_run };
+        let control = self.dial(&membership, peer, &send_request).await?;
         let worker = self.start_worker(request, context).await?;
         if let Some(job) = job {
             job.report(&format!("reading the backup from {name}"));

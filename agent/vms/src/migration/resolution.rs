@@ -5,12 +5,12 @@
 
 use peerage_api::{ApiError, ErrorCode};
 use peerage_guest::vm::{HandoverInput, MigrationState, Resolution, VmId};
-use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
+use peerage_monitor_proto::tasks::TaskStatus;
 
 use super::entry::Entry;
 use crate::Vms;
-use crate::identity::guest_key;
-use crate::job::task_subject;
+use crate::job::vm_task;
+use crate::worker::failed;
 
 impl Vms {
     /// Applies the decision of the operator `by`, unless the two nodes can still settle the VM's
@@ -29,31 +29,26 @@ impl Vms {
             self.advance(&state.id, &state.peer, HandoverInput::Operator(resolution)).await?;
         // Even if the decision was accepted, carrying it out may have failed. The migration then
         // remains listed, with the reason.
-        let problem = match self.0.migrations.entries.borrow().get(&state.id) {
-            Some(entry) => entry.state.problem.clone(),
-            None => None,
-        };
+        let entry = self.0.migrations.entries.borrow().get(&state.id).cloned();
+        let problem = entry.and_then(|entry| entry.state.problem);
 
         let node = self.0.node.name();
         let name = &state.name;
-        let summary = match &problem {
-            Some(why) => why.clone(),
-            None => match resolution {
-                Resolution::Keep => format!("{node} now owns {name}"),
-                Resolution::Discard => format!("{node} has given {name} up"),
-            },
+        let summary = match (&problem, resolution) {
+            (Some(why), _) => why.clone(),
+            (None, Resolution::Keep) => format!("{node} now owns {name}"),
+            (None, Resolution::Discard) => format!("{node} has given {name} up"),
         };
         let mut lines = step.output;
         lines.push(summary);
 
-        let target = self.qualified_name(&guest_key(vm), name);
-        let task = TaskRecord::new("guest.resolve-migration", &target, task_subject(vm)).by(by);
+        let task = vm_task("guest.resolve-migration", &node, vm, name).by(by);
         let status = if problem.is_some() { TaskStatus::Failed } else { TaskStatus::Ok };
         self.0.node.tasks().record(task, status, &lines.join("\n"));
 
         self.request_settlement();
         match problem {
-            Some(why) => Err(ApiError::new(ErrorCode::Failed, why)),
+            Some(why) => Err(failed(why)),
             None => Ok(lines),
         }
     }
@@ -66,11 +61,9 @@ impl Vms {
         }
         let remaining = self.interrupted_migrations_of(vm);
         let Some(Entry { state, .. }) = remaining.into_iter().find(Entry::is_resolvable) else {
-            return Err(ApiError::new(
-                ErrorCode::Refused,
-                "the VM has no migration that needs an operator's decision",
-            )
-            .hint("`peerage guest migration list` shows what each node waits for"));
+            let message = "the VM has no migration that needs an operator's decision";
+            return Err(ApiError::new(ErrorCode::Refused, message)
+                .hint("`peerage guest migration list` shows what each node waits for"));
         };
         Ok(state)
     }

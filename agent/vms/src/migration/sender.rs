@@ -29,14 +29,14 @@ use crate::{VmSettings, Vms, unexpected_outcome};
 
 impl Vms {
     /// Runs the source's side of a migration, and writes the downtime and the bytes
-    /// sent to `measured`. Without a job, it is a dry run.
+    /// sent to `measurements`. Without a job, it is a dry run.
     pub(super) async fn send_vm(
         &self,
         membership: &Membership,
         order: &MigrationOrder,
         vm: &VmId,
         job: Option<&JobContext>,
-        measured: &mut Measurements,
+        measurements: &mut Measurements,
     ) -> Result<MigrationChecks, MigrationCheck> {
         let settings = self.settings().await.map_err(|why| CheckKind::State.unknown(why))?;
         let node = self.0.node.name();
@@ -68,7 +68,7 @@ impl Vms {
         let meter = Arc::new(Meter::new(order.bwlimit));
         let session = Session { membership, control, meter, role: Role::Source { job } };
         let (SessionEnd { result, peer }, migration_id) =
-            self.run_source_session(session, worker, measured).await;
+            self.run_source_session(session, worker, measurements).await;
         if !is_dry_run {
             self.end_session(migration_id.as_ref());
         }
@@ -99,13 +99,13 @@ impl Vms {
         &self,
         session: Session<'_>,
         worker: (VmEvents, VmInput),
-        measured: &mut Measurements,
+        measurements: &mut Measurements,
     ) -> (SessionEnd, Option<VmId>) {
         let meter = session.meter.clone();
         let mut migration_id = None;
         let end = session
             .run(worker, |event| match event {
-                VmEvent::Downtime(milliseconds) => measured.downtime_ms = Some(milliseconds),
+                VmEvent::Downtime(milliseconds) => measurements.downtime_ms = Some(milliseconds),
                 // The bandwidth limit would prolong the downtime of the paused VM.
                 VmEvent::Paused => meter.lift_limit(),
                 event => {
@@ -115,7 +115,7 @@ impl Vms {
                 }
             })
             .await;
-        measured.bytes = meter.sent();
+        measurements.bytes = meter.sent();
         (end, migration_id)
     }
 
@@ -164,15 +164,11 @@ pub(super) async fn connect(
     network: Option<ipnet::IpNet>,
     request: &Request,
 ) -> Result<Control, MigrationCheck> {
-    let addresses = match network {
-        Some(network) => Some(addresses_in(membership, target, network).await?),
-        None => None,
+    let Some(network) = network else {
+        return Control::open(membership, target, BulkRoute::Direct, request).await;
     };
-    let route = match addresses.as_deref() {
-        Some(addresses) => BulkRoute::Only(addresses),
-        None => BulkRoute::Direct,
-    };
-    Control::open(membership, target, route, request).await
+    let addresses = addresses_in(membership, target, network).await?;
+    Control::open(membership, target, BulkRoute::Only(&addresses), request).await
 }
 
 /// Says where the data goes, and how fast. `bwlimit` is in KiB/s.

@@ -191,21 +191,14 @@ impl Relay<'_> {
         loop {
             let frame = read::<Frame>(recv).await;
             self.watchdog.on_frame();
-            match frame {
-                Some(Frame::Peer(text)) => enqueue(inputs, MigrationInput::Peer(text)).await,
-                Some(Frame::Output(line)) => {
-                    if let Some(job) = self.role.job() {
-                        job.report(&line);
-                    }
-                }
-                Some(Frame::Progress(done, total)) => {
-                    if let Some(job) = self.role.job() {
-                        job.set_progress(done, total);
-                    }
-                }
-                Some(Frame::Ended(None)) => return PeerEnd::Regular,
-                Some(Frame::Ended(Some(error))) => return PeerEnd::Failed(error),
-                None => return PeerEnd::Disconnected,
+            let Some(frame) = frame else { return PeerEnd::Disconnected };
+            match (frame, self.role.job()) {
+                (Frame::Peer(text), _) => enqueue(inputs, MigrationInput::Peer(text)).await,
+                (Frame::Output(line), Some(job)) => job.report(&line),
+                (Frame::Progress(done, total), Some(job)) => job.set_progress(done, total),
+                (Frame::Output(_) | Frame::Progress(..), None) => {}
+                (Frame::Ended(None), _) => return PeerEnd::Regular,
+                (Frame::Ended(Some(error)), _) => return PeerEnd::Failed(error),
             }
         }
     }

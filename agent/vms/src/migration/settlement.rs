@@ -8,13 +8,13 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use peerage_api::ApiError;
 use peerage_api::guests::migration::Migration;
-use peerage_api::{ApiError, ErrorCode};
 use peerage_guest::vm::{
     HandoverInput, MigrationId, MigrationPhase, MigrationState, VmEvent, VmId, VmOutcome, VmRequest,
 };
 use peerage_mesh::BulkRoute;
-use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
+use peerage_monitor_proto::tasks::TaskStatus;
 use peerage_types::backoff::Backoff;
 use peerage_types::id::NodeId;
 use tokio::time::timeout;
@@ -22,8 +22,8 @@ use tokio::time::timeout;
 use super::entry::{Contact, Entry};
 use super::protocol::{Control, Report, Request, read};
 use super::tracker::Reporter;
-use crate::identity::guest_key;
-use crate::job::task_subject;
+use crate::job::vm_task;
+use crate::worker::failed;
 use crate::{Vms, unexpected_outcome, vm_error};
 
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
@@ -119,10 +119,7 @@ impl Vms {
             self.act_on_peer_phase(id, peer, own_phase, peer_phase).await;
         }
 
-        let contact = match peer_phase {
-            Some(peer_phase) => Contact::Phase(peer_phase),
-            None => Contact::NoRecord,
-        };
+        let contact = peer_phase.map_or(Contact::NoRecord, Contact::Phase);
         tracker.modify(id, |entry| entry.contact = contact);
     }
 
@@ -168,7 +165,7 @@ impl Vms {
     ) -> Result<Option<MigrationPhase>, ApiError> {
         let (Some(membership), Ok(peer)) = (self.0.node.membership(), peer.parse::<NodeId>())
         else {
-            return Err(ApiError::new(ErrorCode::Failed, "this node is standalone"));
+            return Err(failed("this node is standalone"));
         };
 
         let roster = membership.roster();
@@ -185,20 +182,17 @@ impl Vms {
             let request = Request::Settle { id: id.clone(), phase };
             let mut control = Control::open(&membership, peer, BulkRoute::Any, &request)
                 .await
-                .map_err(|check| ApiError::new(ErrorCode::Failed, check.message))?;
+                .map_err(|check| failed(check.message))?;
             Ok::<_, ApiError>(read::<Report>(&mut control.recv).await)
         };
         let name = roster.name_of(&peer);
-        let response = match timeout(STEP_TIMEOUT, exchange).await {
-            Ok(result) => result?,
-            Err(_) => None,
-        };
+        let response = timeout(STEP_TIMEOUT, exchange).await.unwrap_or(Ok(None))?;
         let message = match response {
             Some(Ok(phase)) => return Ok(phase),
             Some(Err(why)) => format!("{name} cannot report its side: {why}"),
             None => format!("{name} does not answer"),
         };
-        Err(ApiError::new(ErrorCode::Failed, message))
+        Err(failed(message))
     }
 
     /// Acts on the phase that the other node has reported, and returns this node's phase
@@ -225,10 +219,9 @@ impl Vms {
         let mut log = WorkerLog::default();
         let request = VmRequest::Settle { id: id.clone(), peer: peer.to_owned(), input };
         let work = self.run_settle_worker(request, &mut log);
-        let result = match timeout(STEP_TIMEOUT, work).await {
-            Ok(result) => result,
-            Err(_) => Err(ApiError::new(ErrorCode::Failed, "libvirt or a storage does not answer")),
-        };
+        let result = timeout(STEP_TIMEOUT, work)
+            .await
+            .unwrap_or_else(|_| Err(failed("libvirt or a storage does not answer")));
 
         // `resolve_migration` records its own task for an operator's decision.
         let is_by_operator = matches!(input, HandoverInput::Operator(_));
@@ -289,11 +282,7 @@ impl Vms {
         let Some(membership) = self.0.node.membership() else { return };
         let entry = Entry { state: state.clone(), has_session: false, contact: Contact::NotTried };
         let status = entry.to_api(&membership.roster(), membership.me).message;
-        let task = TaskRecord::new(
-            "guest.recover",
-            &self.qualified_name(&guest_key(&state.vm), &state.name),
-            task_subject(&state.vm),
-        );
+        let task = vm_task("guest.recover", &self.0.node.name(), &state.vm, &state.name);
         let mut output = vec!["the migration was interrupted".to_owned(), status];
         output.extend_from_slice(lines);
         self.0.node.tasks().record(task, TaskStatus::Ok, &output.join("\n"));

@@ -76,10 +76,8 @@ impl Tracker {
                 entry.has_session = has_session;
             }
             None => {
-                entries.insert(
-                    state.id.clone(),
-                    Entry { state, has_session, contact: Contact::NotTried },
-                );
+                let entry = Entry { state, has_session, contact: Contact::NotTried };
+                entries.insert(entry.state.id.clone(), entry);
             }
         });
     }
