@@ -85,9 +85,8 @@ impl JobContext {
     /// Returns the last position that this or an earlier agent has reported, or 0.
     pub fn position(&self) -> u64 {
         let task = lock(&self.0.task);
-        task.as_ref()
-            .and_then(|task| task.entry().checkpoint.as_ref())
-            .map_or(0, |checkpoint| checkpoint.position)
+        let checkpoint = task.as_ref().and_then(|task| task.entry().checkpoint.as_ref());
+        checkpoint.map_or(0, |checkpoint| checkpoint.position)
     }
 
     /// Sets the task's subject, for work that creates it.

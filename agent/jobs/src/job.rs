@@ -72,9 +72,6 @@ impl Job {
 
     /// Ends the job with the outcome of its work, and returns the value. Work that has succeeded
     /// despite a cancellation counts as successful.
-    ///
-    /// # Errors
-    /// The error in `outcome`.
     pub fn complete<T>(self, outcome: Result<Completion<T>, ApiError>) -> Result<T, ApiError> {
         let failure =
             if self.is_cancelled() { TaskStatus::Interrupted } else { TaskStatus::Failed };

@@ -78,8 +78,8 @@ impl Jobs {
                 self.log.save().await;
                 return Some(task);
             }
-            if task.job.as_ref().is_some_and(|job| job.lines > lines) || Instant::now() >= deadline
-            {
+            let has_new_lines = task.job.as_ref().is_some_and(|job| job.lines > lines);
+            if has_new_lines || Instant::now() >= deadline {
                 return Some(task);
             }
             let _ = timeout_at(deadline, changes.changed()).await;
