@@ -66,9 +66,15 @@ impl JobContext {
         &self.0.span
     }
 
-    /// Adds lines to the output, and to the agent's log.
+    /// Reports a step of the job, in its output and in the agent's log.
     pub fn report(&self, text: &str) {
         info!(parent: self.span(), "{text}");
+        self.print(text);
+    }
+
+    /// Adds lines to the output only. This is for progress, and for the text of a worker or another
+    /// program, which can contain secrets. A worker logs its own steps.
+    pub fn print(&self, text: &str) {
         self.update(|task| task.report(text));
     }
 

@@ -73,7 +73,7 @@ impl Vms {
         let vms = self.clone();
         self.0.guests.jobs().start(spec, |job| {
             for difference in &plan.differences {
-                job.report(&difference.to_string());
+                job.print(&difference.to_string());
             }
             for warning in &warnings {
                 job.report(&warning_line(warning));

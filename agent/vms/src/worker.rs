@@ -193,7 +193,7 @@ impl Vms {
                 // Dropping the input cancels the worker.
                 () = job.cancelled(), if input.is_some() => input = None,
                 event = events.next() => match event {
-                    VmEvent::Output(line) => job.report(&line),
+                    VmEvent::Output(line) => job.print(&line),
                     VmEvent::Progress(done, total) => job.set_progress(done, total),
                     VmEvent::Done(result) => return self.finish(result),
                     _ => {}

@@ -306,7 +306,7 @@ impl FailoverWork {
         loop {
             match events.next().await {
                 VmEvent::Output(line) if warnings_in(&line).is_empty() => self.report(job, &line),
-                VmEvent::Output(warning) => job.report(&warning),
+                VmEvent::Output(warning) => job.print(&warning),
                 VmEvent::Done(Err(error)) if error.kind == VmErrorKind::Cancelled => {
                     return Err(WorkerError::Superseded(error.message));
                 }

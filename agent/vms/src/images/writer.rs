@@ -97,7 +97,7 @@ pub(super) async fn wait_for_result(
     loop {
         match (events.next().await, job) {
             (VmEvent::Done(result), _) => return vms.finish(result),
-            (VmEvent::Output(line), Some(job)) => job.report(&line),
+            (VmEvent::Output(line), Some(job)) => job.print(&line),
             (VmEvent::Progress(done, total), Some(job)) => job.set_progress(done, total),
             _ => {}
         }
@@ -131,7 +131,7 @@ pub(super) async fn copy(
         } else if done % REPORT_BYTES < chunk_bytes {
             // This chunk has reached the next multiple of `REPORT_BYTES`.
             let rounded = ByteSize(done - done % REPORT_BYTES);
-            job.report(&format!("{} have arrived so far", rounded));
+            job.print(&format!("{} have arrived so far", rounded));
         }
 
         // The agent has one thread, on which a fast transfer must not delay the failure detector.

@@ -241,7 +241,7 @@ impl Vms {
         };
         let report = |line: &str| {
             if let Some(job) = job {
-                job.report(line);
+                job.print(line);
             }
         };
         self.0.guests.migrate_in_engine(migration, &report).await.map_err(|why| match why {

@@ -194,7 +194,7 @@ impl Relay<'_> {
             let Some(frame) = frame else { return PeerEnd::Disconnected };
             match (frame, self.role.job()) {
                 (Frame::Peer(text), _) => enqueue(inputs, MigrationInput::Peer(text)).await,
-                (Frame::Output(line), Some(job)) => job.report(&line),
+                (Frame::Output(line), Some(job)) => job.print(&line),
                 (Frame::Progress(done, total), Some(job)) => job.set_progress(done, total),
                 (Frame::Output(_) | Frame::Progress(..), None) => {}
                 (Frame::Ended(None), _) => return PeerEnd::Regular,
@@ -286,7 +286,7 @@ impl Relay<'_> {
                 }
                 VmEvent::Output(line) => {
                     if let Some(job) = self.role.job() {
-                        job.report(&line);
+                        job.print(&line);
                     } else {
                         write(send, &Frame::Output(line)).await;
                     }
