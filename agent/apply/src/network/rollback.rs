@@ -66,7 +66,7 @@ impl Reconciler {
         let names = Vec::from_iter(lost.iter().map(|peer| roster.name_of(&peer.id))).join(", ");
         warn!("a network change is rolled back, because this node lost contact with {names:.300}");
         self.roll_back(round).await?;
-        info!(documents = ?edited, "rolled the network change back");
+        info!("rolled the network change back");
 
         // If the peers return now, the change was probably the cause.
         let responses = ping_until(membership, &lost, RETURN_TIMEOUT).await;

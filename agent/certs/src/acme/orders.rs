@@ -217,7 +217,7 @@ impl Client {
         Ok(authorizations)
     }
 
-    /// Waits for the next poll and fetches the order. `polls` is the number of polls since `begun`.
+    /// Waits for the next poll and fetches the order. `polls` is the number of polls since `start`.
     async fn poll_order(
         &mut self,
         order: &Order,

@@ -171,9 +171,9 @@ mod tests {
     fn guessing_is_throttled_without_locking_out_the_user() {
         let mut attempts = Attempts::default();
         let now = Duration::from_secs(100);
-        let key =
+        let allowed =
             (0..1000).filter(|_| attempts.begin("Alice", source_from_ipv4(1), now).is_ok()).count();
-        assert_eq!(key, 5);
+        assert_eq!(allowed, 5);
         let wait = attempts.begin("alice", source_from_ipv4(1), now).unwrap_err().wait;
         assert!(wait <= Duration::from_secs(30), "{wait:?}");
         assert!(attempts.begin("ALICE", source_from_ipv4(1), now).is_err());
@@ -210,14 +210,14 @@ mod tests {
     #[test]
     fn successful_sign_ins_do_not_raise_the_limit() {
         let mut attempts = Attempts::default();
-        let key = |n: &u32| {
+        let is_allowed = |n: &u32| {
             if n.is_multiple_of(5) {
                 let own = attempts.begin("mallory", source_from_ipv4(1), Duration::ZERO);
                 own.into_iter().for_each(|own| attempts.refund(own));
             }
             attempts.begin(&format!("u{n}"), source_from_ipv4(1), Duration::ZERO).is_ok()
         };
-        assert_eq!((0..200).filter(key).count(), 30);
+        assert_eq!((0..200).filter(is_allowed).count(), 30);
     }
 
     #[test]

@@ -231,9 +231,8 @@ impl TotpState {
         // Do not restore the codes if two keys were set concurrently, because the recovery codes
         // could be an attacker's too.
         let claims = self.claims.iter().filter(|_| self.key.is_some()).map(|(name, claim_ids)| {
-            let claim_ids =
-                claim_ids.iter().next().map_or(json!(true), |claim_ids| json!(claim_ids));
-            (parse_field(name), claim_ids)
+            let value = claim_ids.iter().next().map_or(json!(true), |id| json!(id));
+            (parse_field(name), value)
         });
         let key = self.key.clone().unwrap_or_default();
         Edit { set: claims.chain([(Self::key_field(), key)]).collect(), ..Edit::default() }
