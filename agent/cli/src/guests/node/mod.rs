@@ -3,24 +3,21 @@
 use std::num::NonZeroU32;
 
 use clap::{Args, Subcommand};
-use peerage_api::cluster::members::ListMembers;
-use peerage_api::guests::{DrainNode, DrainReport, ResumeNode, StepOutcome, TagNode};
+use peerage_api::guests::{DrainNode, DrainReport, ResumeNode, StepOutcome};
 use peerage_api::monitor::tasks::ListTasks;
 use peerage_api::rollout::updates::{REBOOT, SHUTDOWN};
-use peerage_api::target::Target;
 use peerage_api::{ApiError, ErrorCode, Span};
 
 use super::attach::{ShellArgs, open_node_shell};
-use super::guest::TagArgs;
-use super::selector::usage_error;
+use super::tags::{TagArgs, tag_nodes};
 use crate::cluster::{inventory, invite, members, reachability};
 use crate::completion::node_completer;
 use crate::jobs::{format_bar, print_follow_hint};
 use crate::monitor::alerts::{AckArgs, AlertsArgs, acknowledge_alert, list_alerts};
 use crate::output::table::Table;
-use crate::output::text::{format_count, or_unknown};
+use crate::output::text::format_count;
 use crate::rollout::{NodePowerArgs, power_node};
-use crate::vm_warnings::{VmWarnings, print_vm_warnings};
+use crate::vm_warnings::VmWarnings;
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Subcommand)]
@@ -256,45 +253,4 @@ fn print_drain_report(report: &DrainReport, is_plan: bool, console: &mut Console
     Err(ApiError::new(ErrorCode::Failed, format!("not all guests of {node} changed state{names}"))
         .hint(hint)
         .into())
-}
-
-async fn tag_nodes(
-    mut nodes: Vec<String>,
-    TagArgs { add, remove }: TagArgs,
-    client: &Client,
-    console: &mut Console,
-) -> CliResult {
-    if nodes.iter().any(|word| word.contains(':')) {
-        let text = nodes.join(" ");
-        let target = Target::of_nodes(&text).map_err(ApiError::from)?;
-        if !target.is_explicit() {
-            return Err(usage_error(format!(
-                "{text:?} is not a list of node names, or a filter such as name:pve-*"
-            ))
-            .into());
-        }
-        let members = client.call(&ListMembers {}).await?.into_iter();
-        nodes = members
-            .filter(|member| !member.state.is_gone() && target.matches(member))
-            .map(|member| member.id)
-            .collect();
-        if nodes.is_empty() {
-            return Err(
-                ApiError::new(ErrorCode::NotFound, format!("no node matches {text}")).into()
-            );
-        }
-    }
-    let mut all = Vec::new();
-    for node in nodes {
-        let tagged =
-            client.call(&TagNode { node, add: add.clone(), remove: remove.clone() }).await?;
-        console.print_info(format_args!(
-            "{}: {}",
-            tagged.result.name,
-            or_unknown(Some(&tagged.result.tags.join(",")))
-        ));
-        print_vm_warnings(&tagged.vm_warnings, console);
-        all.push(tagged);
-    }
-    if console.wants_json() { console.print_json(&all) } else { Ok(()) }
 }
