@@ -1,8 +1,9 @@
-//! Follows the job of a snapshot or a backup.
+//! Follows the job that a request about one guest has started, or prints its task with `--detach`.
 
 use clap::Args;
 use peerage_api::guests::snapshots::AcceptedJob;
 use peerage_api::{JsonResponse, Operation};
+use serde::Serialize;
 use serde_json::Value;
 
 use crate::jobs::{follow_job, print_follow_hint};
@@ -28,11 +29,7 @@ impl DetachArgs {
             console.with_progress("checking", client.clone().through(None).call(request)).await?;
 
         if self.detach {
-            if console.wants_json() {
-                return console.print_json(&accepted);
-            }
-            print_follow_hint(&accepted.task, console);
-            return console.print_line(&to_single_line(&accepted.task));
+            return print_detached(&accepted, &accepted.task, console);
         }
 
         let result: Value = follow_job(&accepted.task, client, console).await?;
@@ -41,4 +38,17 @@ impl DetachArgs {
         }
         if result.is_null() { console.print_json(&accepted) } else { console.print_json(&result) }
     }
+}
+
+/// Prints the ID of a task that is not waited for, or with `--json` the node's whole response.
+pub(super) fn print_detached(
+    response: &impl Serialize,
+    task: &str,
+    console: &mut Console,
+) -> CliResult {
+    if console.wants_json() {
+        return console.print_json(response);
+    }
+    print_follow_hint(task, console);
+    console.print_line(&to_single_line(task))
 }

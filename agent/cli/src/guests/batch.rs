@@ -3,13 +3,11 @@
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use peerage_api::guests::Guest;
-use peerage_api::guests::vms::TEMPLATE_STATUS;
 use peerage_api::settings::GetDocument;
 use peerage_api::{ApiError, ErrorCode};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::rows::guests_table;
 use super::selector::{GuestSelection, select_guests, usage_error};
 use super::unique_name::{Risk, join_some};
 use crate::jobs::wait_for_end;
@@ -129,7 +127,7 @@ impl Batch {
 
     /// Like [`skip`](Self::skip), but only for a filter. A guest that the user has named must fail.
     pub(super) fn skip_in_filter(&mut self, reason: &str, matches: impl Fn(&Guest) -> bool) {
-        if self.selection.is_target {
+        if self.selection.is_filter {
             self.skip(reason, matches);
         }
     }
@@ -140,25 +138,15 @@ impl Batch {
             report.print(console)?;
         }
         console.print_info(format_args!("dry run: this selects {}", self.format_count()));
-        if console.wants_json() {
-            console.print_json(&self.selection.guests)
-        } else {
-            console.print_table(&guests_table(&self.selection.guests))
-        }
+        self.selection.print(console)
     }
 
     /// On a terminal, shows what a filter has selected and asks whether to `verb` those guests.
     pub(super) fn confirm_filter(&self, verb: &str, console: &mut Console) -> CliResult {
-        let GuestSelection { guests, is_target, .. } = &self.selection;
-        let needs_answer = *is_target && !guests.is_empty() && !self.args.confirmation.yes;
-        let question = format!("{verb} {}?", self.format_count());
-        if needs_answer
-            && console.can_prompt()
-            && !console.confirm(&guests_table(guests), &question)?
-        {
-            return Err(ApiError::new(ErrorCode::Refused, "nothing was done").into());
+        if self.args.confirmation.yes {
+            return Ok(());
         }
-        Ok(())
+        self.selection.confirm_filter(&format!("{verb} {}?", self.format_count()), console)
     }
 
     /// Returns the number and the names of the guests, for a confirmation.
@@ -185,7 +173,7 @@ impl Batch {
         if detach && cost == JobCost::Heavy && guests.len() > 1 {
             let message = "with --detach, the jobs of all these guests would run at once";
             let hint = "leave it out, or run the command once for each guest";
-            return Err(usage_error(message.to_owned()).hint(hint).into());
+            return Err(usage_error(message).hint(hint).into());
         }
         for report in &self.skipped {
             report.print(console)?;
@@ -193,8 +181,9 @@ impl Batch {
 
         // Each request and each task ID names its node, so `--node` has nothing to add.
         let client = &client.clone().through(None);
-        let wanted = self.args.parallel.unwrap_or(if cost == JobCost::Heavy { 1 } else { 4 });
-        let concurrency = fetch_concurrency(client).await.min(wanted.into());
+        let default_parallel = if cost == JobCost::Heavy { 1 } else { 4 };
+        let parallel = self.args.parallel.unwrap_or(default_parallel);
+        let concurrency = fetch_concurrency(client).await.min(parallel.into());
         let mut outcomes = stream::iter(guests)
             .map(async |guest| follow(guest, submit(guest, client).await, detach, client).await)
             .buffer_unordered(concurrency);
@@ -223,11 +212,6 @@ impl Batch {
         check_reports(&reports)?;
         self.selection.check_complete()
     }
-}
-
-/// Returns whether a guest is a template, which takes no snapshots.
-pub(super) fn is_template(guest: &Guest) -> bool {
-    guest.engine_state == TEMPLATE_STATUS
 }
 
 /// Waits for the job that a request has started.

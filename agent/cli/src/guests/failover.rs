@@ -94,6 +94,7 @@ async fn wait_for_nodes(
     }
 }
 
+/// Returns the names of the VMs and nodes that have not reached the wanted state yet.
 fn find_laggards(status: &FailoverStatus, wanted: LeaseState) -> Vec<String> {
     // A host that has shut down holds no lease, and obeys when it returns.
     let vms = status.vms.iter().filter(|vm| ![wanted, LeaseState::Released].contains(&vm.lease));
@@ -169,7 +170,9 @@ fn print_vms(status: &FailoverStatus, console: &mut Console) -> CliResult {
             &preferred,
         ]);
         let is_expected = status.disarmed.is_some() && vm.lease == LeaseState::Disarmed;
-        if let Some(why) = vm.obstacle().filter(|_| !is_expected || vm.problem.is_some()) {
+        if (!is_expected || vm.problem.is_some())
+            && let Some(why) = vm.obstacle()
+        {
             remarks.push(format!("{name}: {why}"));
         }
         for obstacle in &vm.obstacles {

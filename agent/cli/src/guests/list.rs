@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use peerage_api::guests::{GetTree, Guest, WatchGuests, WhoHas};
+use peerage_api::guests::{Branch, GetTree, Guest, WatchGuests, WhoHas};
 use peerage_api::{ApiError, ErrorCode};
 use tokio::time::timeout;
 
@@ -63,12 +63,15 @@ pub(crate) async fn list_guests(
         [("node", args.on), ("engine", args.engine), ("state", args.state), ("pool", args.pool)];
     let options = options.into_iter().filter_map(|(key, value)| Some(format!("{key}:{}", value?)));
     let target = args.target.into_iter().chain(options).collect::<Vec<_>>().join(" ");
+
     let request = GetTree { target: target.clone(), bare: false };
     let fetch = async || tokio::try_join!(client.call(&request), PoolNames::fetch(client));
     let (mut tree, mut pools) = console.with_progress("querying the nodes", fetch()).await?;
-    let follow = WatchGuests { target, ..WatchGuests::default() };
-    let mut changes = if args.watch { Some(client.follow(&follow).await?) } else { None };
+    let watch = WatchGuests { target, ..WatchGuests::default() };
+    let mut changes = if args.watch { Some(client.follow(&watch).await?) } else { None };
+
     let redraws_periodically = console.stdout_is_terminal() && !console.wants_json();
+    let redraw_interval = if redraws_periodically { REFRESH } else { Duration::MAX };
     let mut last_printed: Option<Vec<Guest>> = None;
     loop {
         let guests: Vec<Guest> =
@@ -78,48 +81,56 @@ pub(crate) async fn list_guests(
                 && guests.iter().zip(printed).all(|(new, old)| new.is_unchanged_from(old))
         });
         if redraws_periodically || !is_unchanged {
-            match (console.wants_json(), args.watch) {
-                (true, true) => console.print_json_line(&pools.attach(&guests))?,
-                (true, false) => console.print_json(&pools.attach(&guests))?,
-                (false, _) => {
-                    if args.watch {
-                        console.clear_screen()?;
-                    }
-                    if guests.is_empty() {
-                        console.print_info("no guests")
-                    } else {
-                        console.print_table(&table_with_pools(&guests, &pools))?
-                    }
-                    print_inventory_problems(&tree, console);
+            if !console.wants_json() {
+                if args.watch {
+                    console.clear_screen()?;
                 }
+                print_list(&guests, &pools, &tree, console)?;
+            } else if args.watch {
+                console.print_json_line(&pools.attach(&guests))?;
+            } else {
+                console.print_json(&pools.attach(&guests))?;
             }
         }
         let Some(stream) = &mut changes else { return Ok(()) };
         last_printed = Some(guests);
-        match timeout(if redraws_periodically { REFRESH } else { Duration::MAX }, stream.next())
-            .await
-        {
-            Ok(Ok(Some(_))) => drop(
-                timeout(DEBOUNCE, async { while let Ok(Some(_)) = stream.next().await {} }).await,
-            ),
+
+        match timeout(redraw_interval, stream.next()).await {
+            // A guest has changed. The changes that follow at once are part of the same list.
+            Ok(Ok(Some(_))) => {
+                let _ = timeout(DEBOUNCE, async { while let Ok(Some(_)) = stream.next().await {} })
+                    .await;
+            }
+            // The stream has ended or failed, as when the agent restarts.
             Ok(_) => {
                 *stream =
-                    retry_while_unavailable(async || client.follow(&follow).await, console).await?
+                    retry_while_unavailable(async || client.follow(&watch).await, console).await?
             }
-            Err(_) => {}
+            Err(_elapsed) => {}
         }
         (tree, pools) = send_or_retry(&fetch, console).await?;
     }
 }
 
-/// Returns the table of guests, with a column for their pools if one of them has a pool.
-fn table_with_pools(guests: &[Guest], pools: &PoolNames) -> Table {
-    let mut table = guests_table(guests);
-    if guests.iter().any(|guest| pools.of(guest).is_some()) {
-        let names = guests.iter().map(|guest| or_unknown(pools.of(guest)));
-        table.add_column(["POOL"].into_iter().chain(names));
+/// Prints the table of guests, with a column for their pools if one of them has a pool.
+fn print_list(
+    guests: &[Guest],
+    pools: &PoolNames,
+    tree: &[Branch],
+    console: &mut Console,
+) -> CliResult {
+    if guests.is_empty() {
+        console.print_info("no guests");
+    } else {
+        let mut table = guests_table(guests);
+        if guests.iter().any(|guest| pools.of(guest).is_some()) {
+            let names = guests.iter().map(|guest| or_unknown(pools.of(guest)));
+            table.add_column(["POOL"].into_iter().chain(names));
+        }
+        console.print_table(&table)?;
     }
-    table
+    print_inventory_problems(tree, console);
+    Ok(())
 }
 
 pub(crate) async fn run_who_has(
@@ -127,24 +138,23 @@ pub(crate) async fn run_who_has(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let owners = console
-        .with_progress("querying the nodes", client.call(&WhoHas { what: what.clone() }))
-        .await?;
-    if owners.is_empty() {
+    let request = WhoHas { what: what.clone() };
+    let holders = console.with_progress("querying the nodes", client.call(&request)).await?;
+    if holders.is_empty() {
         let error = ApiError::new(ErrorCode::NotFound, format!("no node or guest matches {what}"));
         return Err(error
             .hint("`peerage tree` reports engines and nodes whose guests are not known")
             .into());
     }
     if console.wants_json() {
-        return console.print_json(&owners);
+        return console.print_json(&holders);
     }
+
     let mut nodes = Table::new(&[]);
-    owners
-        .iter()
-        .filter(|owner| owner.guest.is_none())
-        .for_each(|holder| nodes.add_row(["the node", &holder.node]));
+    for holder in holders.iter().filter(|holder| holder.guest.is_none()) {
+        nodes.add_row(["the node", &holder.node]);
+    }
     console.print_table(&nodes)?;
-    let guests: Vec<&Guest> = owners.iter().filter_map(|holder| holder.guest.as_ref()).collect();
+    let guests: Vec<&Guest> = holders.iter().filter_map(|holder| holder.guest.as_ref()).collect();
     if guests.is_empty() { Ok(()) } else { console.print_table(&guests_table(guests)) }
 }

@@ -11,15 +11,15 @@ use peerage_api::guests::vms::ByteSize;
 use peerage_api::guests::{Engine, Guest, Kind};
 use peerage_api::{ApiError, ErrorCode};
 
+use super::accepted_job::print_detached;
 use super::batch::{Batch, BatchArgs, JobCost, Submission};
 use super::selector::{only_name, select_guest, select_vm};
 use super::unique_name::Risk;
 use crate::argument_error::ArgumentError;
 use crate::completion::{guest_completer, guest_or_node_completer};
-use crate::jobs::{follow_job, print_follow_hint};
+use crate::jobs::follow_job;
 use crate::output::confirm::Confirmation;
 use crate::output::table::Table;
-use crate::output::text::to_single_line;
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Args)]
@@ -125,7 +125,6 @@ pub(super) async fn migrate_guest(
     let Some(name) = only_name(selectors) else {
         return migrate_selection(&args, client, console).await;
     };
-    let detach = args.detach;
     let request = args.request_for(&select_guest(name, client).await?, target);
     let accepted =
         console.with_progress("checking", client.clone().through(None).call(&request)).await?;
@@ -141,12 +140,8 @@ pub(super) async fn migrate_guest(
         ));
     }
 
-    if detach && console.wants_json() {
-        return console.print_json(&accepted);
-    }
-    if detach {
-        print_follow_hint(task, console);
-        return console.print_line(&to_single_line(task));
+    if args.detach {
+        return print_detached(&accepted, task, console);
     }
     let result: MigrationResult = follow_job(task, client, console).await?;
     if console.wants_json() { console.print_json(&result) } else { Ok(()) }

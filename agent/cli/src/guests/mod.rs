@@ -1,5 +1,8 @@
-//! The commands for guests (VMs and containers) and node maintenance: `peerage tree`, `guests`,
-//! `guest`, `pool`, `who-has` and `node`.
+//! The commands for guests (VMs and containers) and for the nodes that run them.
+//!
+//! `guest` and `node` dispatch their subcommands, and `vms` has those that apply only to the guests
+//! that peerage manages. A command first turns its arguments into guests with `selector`. It then
+//! follows the job of a single guest with `accepted_job`, or those of several with `batch`.
 
 mod accepted_job;
 mod attach;

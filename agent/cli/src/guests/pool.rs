@@ -9,7 +9,7 @@ use peerage_api::guests::GuestName;
 use peerage_api::{ApiError, ErrorCode};
 use serde::Serialize;
 
-use super::selector::{select_guests, usage_error};
+use super::selector::{ambiguous_name_error, is_name, select_guests};
 use super::unique_name::{Risk, is_bare_name};
 use crate::access::group::{nothing_to_change_error, print_removal_result};
 use crate::completion::{guest_completer, pool_completer};
@@ -231,7 +231,7 @@ async fn select_members<'p>(
     client: &Client,
     console: &mut Console,
 ) -> Result<Vec<&'p PoolGuest>, ApiError> {
-    if selectors.iter().any(|word| is_filter(word)) {
+    if !selectors.iter().all(|word| is_name(word)) {
         let terms = [selectors, &[format!("pool:{}", pool.id)]].concat();
         let selected = select_guests(&terms, Risk::Destructive, client, console).await?.guests;
         let members = pool.guests.iter().filter(|member| {
@@ -251,11 +251,6 @@ async fn select_members<'p>(
         }
     }
     Ok(members)
-}
-
-fn is_filter(word: &str) -> bool {
-    let has_node = word.split_once('/').is_some_and(|(node, _)| !node.contains(':'));
-    !has_node && !is_bare_name(word)
 }
 
 fn find_member<'p>(pool: &'p Pool, text: &str) -> Result<&'p PoolGuest, ApiError> {
@@ -282,8 +277,7 @@ fn find_member<'p>(pool: &'p Pool, text: &str) -> Result<&'p PoolGuest, ApiError
             let names = several
                 .iter()
                 .map(|guest| format!("{}/{}:{}", guest.node, guest.engine, guest.key));
-            let all = Vec::from_iter(names).join(" or ");
-            Err(usage_error(format!("{text} matches {} guests: use {all}", several.len())))
+            Err(ambiguous_name_error(text, names.collect()))
         }
     }
 }

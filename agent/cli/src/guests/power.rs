@@ -1,4 +1,7 @@
 //! The power actions of `peerage guest`: `start`, `stop`, `restart`, `kill`, `pause` and `resume`.
+//!
+//! Each action runs as a task on its guest's node. Unlike a [`Batch`](super::batch::Batch), the
+//! command can then wait until the guests accept SSH, and has its own format for `--json`.
 
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
@@ -11,8 +14,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::batch::fetch_concurrency;
-use super::rows::guests_table;
-use super::selector;
+use super::selector::select_guests;
 use super::unique_name::Risk;
 use super::vms::ready::{AwaitedVm, ReadyArgs, WaitReport};
 use crate::completion::guest_completer;
@@ -60,151 +62,183 @@ pub(super) async fn run_power_action(
 ) -> CliResult {
     let is_harmless = args.dry_run || matches!(action, Action::Start | Action::Resume);
     let risk = if is_harmless { Risk::Harmless } else { Risk::Destructive };
-    let choice = selector::select_guests(&args.guests, risk, client, console).await?;
-    let mut guests = choice.guests.clone();
-    let is_target = choice.is_target;
+    let mut selection = select_guests(&args.guests, risk, client, console).await?;
     // With `--wait-ready`, a VM that already runs is waited for too.
-    if is_target && !ready.wait_ready {
-        guests.retain(|guest| {
-            guest.age_s.is_some()
-                || action.requirement(guest.engine, guest.kind, guest.state)
-                    != PowerRequirement::Nothing
-        });
+    if selection.is_filter && !ready.wait_ready {
+        selection.guests.retain(|guest| may_need_action(guest, action));
     }
+
+    let count = format_count(selection.guests.len() as u64, "guest");
     if args.dry_run {
-        console.print_info(format_args!(
-            "this would {action} {}",
-            format_count(guests.len() as u64, "guest")
-        ));
-        return if console.wants_json() {
-            console.print_json(&guests)
-        } else {
-            console.print_table(&guests_table(&guests))
-        };
+        console.print_info(format_args!("this would {action} {}", count));
+        return selection.print(console);
     }
-    let question = format!("{action} {}?", format_count(guests.len() as u64, "guest"));
-    if is_target
-        && !guests.is_empty()
-        && !args.yes
-        && console.can_prompt()
-        && !console.confirm(&guests_table(&guests), &question)?
-    {
-        return Err(ApiError::new(ErrorCode::Refused, "nothing was done").into());
+    if !args.yes {
+        selection.confirm_filter(&format!("{action} {}?", count), console)?;
     }
 
-    let doing = format!("waiting for the {action} (Ctrl-C does not cancel it)");
-    if let ([guest], false) = (&guests[..], is_target) {
-        let powered =
-            console.with_progress(&doing, send_power_request(guest, action, &args, client)).await?;
-        powered.print(console)?;
-        let wait = wait_until_ready(guest, ready, Instant::now(), client, console).await?;
-        let report = SingleReport { powered, wait };
-        if console.wants_json() {
-            console.print_json(&report)?;
+    let command = PowerCommand { action, args, ready, client };
+    match &selection.guests[..] {
+        [guest] if !selection.is_filter => command.run_for_one(guest, console).await,
+        guests => {
+            command.run_for_each(guests, console).await?;
+            selection.check_complete()
         }
-        return report.wait.into_result();
-    }
-
-    let concurrency = fetch_concurrency(client).await;
-    let mut outcomes = stream::iter(&guests)
-        .map(async |guest| (guest, send_power_request(guest, action, &args, client).await))
-        .buffer_unordered(concurrency);
-    let mut results = Vec::new();
-    let mut succeeded = Vec::new();
-    let mut failed = 0;
-    while let Some((guest, outcome)) = console.with_progress(&doing, outcomes.next()).await {
-        let name = guest.full_name();
-        match outcome {
-            Ok(powered) => {
-                powered.print(console)?;
-                succeeded.push((results.len(), guest));
-                results.push(json!(powered));
-            }
-            Err(error) => {
-                let hint = error.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
-                console.print_info(format_args!(
-                    "{name}: FAILED: {}{hint}",
-                    error.message.trim_start_matches(&format!("{name}: "))
-                ));
-                results.push(json!({"guest": name, "action": action, "error": error}));
-                failed += 1;
-            }
-        }
-    }
-
-    let started = Instant::now();
-    for (position, guest) in succeeded {
-        let wait = wait_until_ready(guest, ready, started, client, console).await?;
-        if let Some(login) = wait.ssh {
-            results[position]["ssh"] = json!(login);
-        }
-        if let Some(error) = wait.error {
-            console.print_info(format_args!("{}: FAILED: {}", guest.full_name(), error.message));
-            results[position]["error"] = json!(error);
-            failed += 1;
-        }
-    }
-
-    if console.wants_json() {
-        console.print_json(&results)?;
-    } else if guests.is_empty() {
-        console.print_info("nothing to do");
-    }
-    match failed {
-        0 => choice.check_complete(),
-        _ => Err(ApiError::new(
-            ErrorCode::Failed,
-            format!("the {action} failed for {failed} of {} guests", guests.len()),
-        )
-        .into()),
     }
 }
 
-async fn send_power_request(
-    guest: &Guest,
+fn may_need_action(guest: &Guest, action: Action) -> bool {
+    let is_state_outdated = guest.age_s.is_some();
+    is_state_outdated
+        || action.requirement(guest.engine, guest.kind, guest.state) != PowerRequirement::Nothing
+}
+
+struct PowerCommand<'a> {
     action: Action,
-    args: &PowerArgs,
-    client: &Client,
-) -> Result<PowerReport, ApiError> {
-    let request = PowerGuest {
-        node: guest.node_id.clone(),
-        engine: guest.engine,
-        key: guest.key.clone(),
-        action,
-        timeout: args.timeout,
-        operation: args.operation.clone(),
-    };
-    run_power_task(guest, request, args.detach, client).await
+    args: PowerArgs,
+    ready: ReadyArgs,
+    client: &'a Client,
+}
+
+impl PowerCommand<'_> {
+    async fn run_for_one(&self, guest: &Guest, console: &mut Console) -> CliResult {
+        let power = console.with_progress(&self.activity(), self.run_task(guest)).await?;
+        power.print(console)?;
+        let wait = self.wait_until_ready(guest, Instant::now(), console).await?;
+        let report = SingleReport { power, wait };
+        if console.wants_json() {
+            console.print_json(&report)?;
+        }
+        report.wait.into_result()
+    }
+
+    /// Acts on a few guests at a time. A failure does not stop the others.
+    async fn run_for_each(&self, guests: &[Guest], console: &mut Console) -> CliResult {
+        let action = self.action;
+        let activity = self.activity();
+        let mut outcomes = stream::iter(guests)
+            .map(async |guest| (guest, self.run_task(guest).await))
+            .buffer_unordered(fetch_concurrency(self.client).await);
+        let mut results = Vec::new();
+        let mut succeeded = Vec::new();
+        while let Some((guest, outcome)) = console.with_progress(&activity, outcomes.next()).await {
+            match outcome {
+                Ok(report) => {
+                    report.print(console)?;
+                    succeeded.push((results.len(), guest));
+                    results.push(json!(report));
+                }
+                Err(error) => {
+                    let name = guest.full_name();
+                    print_failure(&name, &error, console);
+                    results.push(json!({"guest": name, "action": action, "error": error}));
+                }
+            }
+        }
+        let mut failed = results.len() - succeeded.len();
+
+        // The guests boot at the same time, so their timeouts all count from now.
+        let started = Instant::now();
+        for (position, guest) in succeeded {
+            let wait = self.wait_until_ready(guest, started, console).await?;
+            if let Some(login) = wait.ssh {
+                results[position]["ssh"] = json!(login);
+            }
+            if let Some(error) = wait.error {
+                console.print_info(format_args!(
+                    "{}: FAILED: {}",
+                    guest.full_name(),
+                    error.message
+                ));
+                results[position]["error"] = json!(error);
+                failed += 1;
+            }
+        }
+
+        if console.wants_json() {
+            console.print_json(&results)?;
+        } else if guests.is_empty() {
+            console.print_info("nothing to do");
+        }
+        if failed > 0 {
+            let message = format!("the {action} failed for {failed} of {} guests", guests.len());
+            return Err(ApiError::new(ErrorCode::Failed, message).into());
+        }
+        Ok(())
+    }
+
+    fn activity(&self) -> String {
+        let action = self.action;
+        format!("waiting for the {action} (Ctrl-C does not cancel it)")
+    }
+
+    /// Starts the task for one guest, and waits for its end unless `--detach` is given.
+    async fn run_task(&self, guest: &Guest) -> Result<PowerReport, ApiError> {
+        let Self { action, ref args, client, .. } = *self;
+        let request = PowerGuest {
+            node: guest.node_id.clone(),
+            engine: guest.engine,
+            key: guest.key.clone(),
+            action,
+            timeout: args.timeout,
+            operation: args.operation.clone(),
+        };
+        let PowerTask { task, operation } =
+            client.call(&StartPowerTask::from(request.clone())).await?;
+        if args.detach {
+            return Ok(PowerReport::Detached { guest: guest.full_name(), action, task, operation });
+        }
+
+        let outcome = match wait_for_outcome(&task, client).await {
+            Ok(outcome) => outcome,
+            // A rule can hide the task. A request with the same operation ID only waits for it.
+            Err(error) if matches!(error.code, ErrorCode::Forbidden | ErrorCode::NotFound) => {
+                client.call(&PowerGuest { operation: Some(operation), ..request }).await
+            }
+            Err(error) => Err(error.hint(format!(
+                "the result is unknown; see `peerage task follow {task}`, or repeat the \
+                 request with `--operation {operation}` to make sure that it runs at most once"
+            ))),
+        };
+        outcome.map(PowerReport::Ended)
+    }
+
+    /// Waits for a guest as `--wait-ready` asks, and prints the command that enters it.
+    async fn wait_until_ready(
+        &self,
+        guest: &Guest,
+        started: Instant,
+        console: &mut Console,
+    ) -> Result<WaitReport, CliError> {
+        if guest.is_manageable()
+            && let Ok(uuid) = guest.key.parse()
+        {
+            let vm = AwaitedVm { node: &guest.node, name: &guest.name, uuid, key: None, started };
+            return self.ready.wait_and_print(&vm, self.client, console).await;
+        }
+        if self.ready.wait_ready {
+            let name = guest.full_name();
+            console.warn(format_args!(
+                "{name}: --wait-ready is only for VMs of libvirt and containers of peerage"
+            ));
+        }
+        Ok(WaitReport::default())
+    }
+}
+
+fn print_failure(name: &str, error: &ApiError, console: &mut Console) {
+    let hint = error.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
+    let message = error.message.trim_start_matches(&format!("{name}: "));
+    console.print_info(format_args!("{name}: FAILED: {}{hint}", message));
 }
 
 /// The output of `--json` for a single guest.
 #[derive(Serialize)]
 struct SingleReport {
     #[serde(flatten)]
-    powered: PowerReport,
+    power: PowerReport,
     #[serde(flatten)]
     wait: WaitReport,
-}
-
-/// Waits for a guest as `ready` asks, and prints the command that enters it.
-async fn wait_until_ready(
-    guest: &Guest,
-    ready: ReadyArgs,
-    started: Instant,
-    client: &Client,
-    console: &mut Console,
-) -> Result<WaitReport, CliError> {
-    let Some(uuid) = guest.key.parse().ok().filter(|_| guest.is_manageable()) else {
-        if ready.wait_ready {
-            let name = guest.full_name();
-            console.warn(format_args!(
-                "{name}: --wait-ready is only for VMs of libvirt and containers of peerage"
-            ));
-        }
-        return Ok(WaitReport::default());
-    };
-    let vm = AwaitedVm { node: &guest.node, name: &guest.name, uuid, key: None, started };
-    ready.wait_and_print(&vm, client, console).await
 }
 
 /// How far an action is when the command stops waiting for it.
@@ -232,30 +266,4 @@ impl PowerReport {
             }
         }
     }
-}
-
-async fn run_power_task(
-    guest: &Guest,
-    request: PowerGuest,
-    detach: bool,
-    client: &Client,
-) -> Result<PowerReport, ApiError> {
-    let PowerTask { task, operation } = client.call(&StartPowerTask::from(request.clone())).await?;
-    if detach {
-        let guest = guest.full_name();
-        let action = request.action;
-        return Ok(PowerReport::Detached { guest, action, task, operation });
-    }
-    let outcome = match wait_for_outcome(&task, client).await {
-        Ok(outcome) => outcome,
-        // A rule can hide the task. A request with the same operation ID only waits for it.
-        Err(error) if matches!(error.code, ErrorCode::Forbidden | ErrorCode::NotFound) => {
-            client.call(&PowerGuest { operation: Some(operation), ..request }).await
-        }
-        Err(error) => Err(error.hint(format!(
-            "the result is unknown; see `peerage task follow {task}`, or repeat the \
-             request with `--operation {operation}` to make sure that it runs at most once"
-        ))),
-    };
-    outcome.map(PowerReport::Ended)
 }

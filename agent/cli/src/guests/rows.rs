@@ -1,8 +1,6 @@
 //! Formats guests for display, and reports engines (such as Docker or libvirt) whose guests could
 //! not be listed.
 
-use std::time::SystemTime;
-
 use peerage_api::guests::{Branch, Guest};
 use peerage_api::{ByteSize, HumanDuration};
 
@@ -58,13 +56,9 @@ pub(super) fn format_state(guest: &Guest) -> String {
 }
 
 pub(super) fn format_time_in_state(guest: &Guest) -> Option<String> {
-    let at = humantime::parse_rfc3339(guest.since.as_deref()?).ok()?;
-    Some(
-        HumanDuration::from_secs_f64(
-            SystemTime::now().duration_since(at).unwrap_or_default().as_secs_f64(),
-        )
-        .to_compact(),
-    )
+    let since = humantime::parse_rfc3339(guest.since.as_deref()?).ok()?;
+    let age = since.elapsed().unwrap_or_default();
+    Some(HumanDuration::from_secs_f64(age.as_secs_f64()).to_compact())
 }
 
 pub(super) fn format_cpu(guest: &Guest) -> String {
@@ -87,8 +81,8 @@ pub(super) fn print_inventory_problems(branches: &[Branch], console: &mut Consol
             ));
         }
         let engines = branch.engines.iter().filter(|engine| engine.is_reportable());
-        engines
-            .filter_map(|engine| engine.error_message(&branch.name))
-            .for_each(|problem| console.print_info(problem));
+        for problem in engines.filter_map(|engine| engine.error_message(&branch.name)) {
+            console.print_info(problem);
+        }
     }
 }

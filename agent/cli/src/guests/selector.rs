@@ -1,12 +1,15 @@
 //! Selects the guests that a command acts on, by name or by a filter such as `tag:prod`.
 
+use std::fmt::Display;
+
 use peerage_api::guests::vms::VmId;
 use peerage_api::guests::{Engine, GetTree, Guest, GuestName, ListGuests};
 use peerage_api::target::Target;
 use peerage_api::{ApiError, ErrorCode};
 
-use super::rows::print_inventory_problems;
+use super::rows::{guests_table, print_inventory_problems};
 use super::unique_name::{Preference, Risk, find_unique, is_bare_name};
+use crate::output::table::Table;
 use crate::{CliResult, Client, Console};
 
 /// Resolves a name of the form `[NODE/][ENGINE:]NAME` to one guest, for a command that changes it.
@@ -94,10 +97,15 @@ fn only_match(text: &str, name: &GuestName, matches: &[&Guest]) -> Result<Guest,
             let names = several
                 .iter()
                 .map(|guest| format!("{}/{}:{}", guest.node, guest.engine, guest.key));
-            let all = Vec::from_iter(names).join(" or ");
-            Err(usage_error(format!("{text} matches {} guests: use {all}", several.len())))
+            Err(ambiguous_name_error(text, names.collect()))
         }
     }
+}
+
+/// Returns the error for a name that matches several guests, each of which has one of `full_names`.
+pub(super) fn ambiguous_name_error(text: &str, full_names: Vec<String>) -> ApiError {
+    let all = full_names.join(" or ");
+    usage_error(format!("{text} matches {} guests: use {all}", full_names.len()))
 }
 
 /// Returns whether a word is `NODE/NAME`. A slash alone does not make it one: a `key:value` filter
@@ -106,10 +114,15 @@ fn has_node(word: &str) -> bool {
     word.split_once('/').is_some_and(|(node, _)| !node.contains(':'))
 }
 
+/// Returns whether a word is the name of a guest, and not a term of a filter.
+pub(super) fn is_name(word: &str) -> bool {
+    has_node(word) || is_bare_name(word)
+}
+
 /// Returns the name, if the arguments are exactly one, and not a filter.
 pub(super) fn only_name(selectors: &[String]) -> Option<&str> {
     match selectors {
-        [word] if has_node(word) || is_bare_name(word) => Some(word),
+        [word] if is_name(word) => Some(word),
         _ => None,
     }
 }
@@ -118,13 +131,29 @@ pub(super) fn only_name(selectors: &[String]) -> Option<&str> {
 pub(super) struct GuestSelection {
     pub(super) guests: Vec<Guest>,
     /// Whether the guests were selected by a filter such as `tag:prod` rather than by name.
-    pub(super) is_target: bool,
+    pub(super) is_filter: bool,
     /// The names of nodes whose guests could not be listed. Guests on these nodes might also match
     /// the filter.
     unlisted_nodes: Vec<String>,
 }
 
 impl GuestSelection {
+    /// Prints the guests, as the result of a dry run.
+    pub(super) fn print(&self, console: &mut Console) -> CliResult {
+        if console.wants_json() {
+            return console.print_json(&self.guests);
+        }
+        console.print_table(&guests_table(&self.guests))
+    }
+
+    /// On a terminal, shows the guests that a filter has selected, and fails unless the user agrees.
+    pub(super) fn confirm_filter(&self, question: &str, console: &mut Console) -> CliResult {
+        if !self.is_filter || self.guests.is_empty() || !console.can_prompt() {
+            return Ok(());
+        }
+        confirm_plan(&guests_table(&self.guests), question, console)
+    }
+
     /// Returns an error if the selection is incomplete, because the guests of some nodes could not
     /// be listed.
     pub(super) fn check_complete(&self) -> CliResult {
@@ -141,6 +170,14 @@ impl GuestSelection {
     }
 }
 
+/// Shows a plan, and fails unless the user agrees to it.
+pub(super) fn confirm_plan(plan: &Table, question: &str, console: &mut Console) -> CliResult {
+    if !console.confirm(plan, question)? {
+        return Err(ApiError::new(ErrorCode::Refused, "nothing was done").into());
+    }
+    Ok(())
+}
+
 /// Resolves several guest names, or a filter such as `tag:prod`, to guests.
 ///
 /// # Errors
@@ -152,7 +189,7 @@ pub(super) async fn select_guests(
     client: &Client,
     console: &mut Console,
 ) -> Result<GuestSelection, ApiError> {
-    if selectors.iter().all(|word| has_node(word) || is_bare_name(word)) {
+    if selectors.iter().all(|word| is_name(word)) {
         let mut guests: Vec<Guest> = Vec::new();
         for word in selectors {
             let guest = match select_guest_at_risk(word, risk, client).await {
@@ -165,22 +202,22 @@ pub(super) async fn select_guests(
                 guests.push(guest);
             }
         }
-        return Ok(GuestSelection { guests, is_target: false, unlisted_nodes: Vec::new() });
+        return Ok(GuestSelection { guests, is_filter: false, unlisted_nodes: Vec::new() });
     }
+
     let target = selectors.join(" ");
     if selectors.iter().any(|word| has_node(word)) || !Target::of_guests(&target)?.is_explicit() {
         return Err(not_a_filter(&target));
     }
     let tree = client.call(&GetTree { target: target.clone(), bare: false }).await?;
     print_inventory_problems(&tree, console);
-    let unknown =
-        tree.iter().filter(|branch| !branch.known).map(|branch| branch.name.clone()).collect();
-    match tree.into_iter().flat_map(|branch| branch.guests).collect::<Vec<_>>() {
-        guests if guests.is_empty() => {
-            Err(ApiError::new(ErrorCode::NotFound, format!("no guest matches {target}")))
-        }
-        guests => Ok(GuestSelection { guests, is_target: true, unlisted_nodes: unknown }),
+    let unlisted = tree.iter().filter(|branch| !branch.known);
+    let unlisted_nodes = unlisted.map(|branch| branch.name.clone()).collect();
+    let guests: Vec<Guest> = tree.into_iter().flat_map(|branch| branch.guests).collect();
+    if guests.is_empty() {
+        return Err(ApiError::new(ErrorCode::NotFound, format!("no guest matches {target}")));
     }
+    Ok(GuestSelection { guests, is_filter: true, unlisted_nodes })
 }
 
 /// Returns whether a word that names no guest was probably meant as a filter.
@@ -201,6 +238,6 @@ fn not_a_filter(text: &str) -> ApiError {
     usage_error(message).hint("give either names or a filter, and a key for each term of a filter")
 }
 
-pub(super) fn usage_error(message: String) -> ApiError {
-    ApiError::new(ErrorCode::BadRequest, message)
+pub(super) fn usage_error(message: impl Display) -> ApiError {
+    ApiError::new(ErrorCode::BadRequest, message.to_string())
 }

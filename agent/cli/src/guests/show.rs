@@ -6,7 +6,7 @@ use peerage_api::guests::{Action, GetGuest, Guest, GuestDetail};
 
 use super::pool_names::{PoolNames, WithPool};
 use super::rows::{format_cpu, format_memory, format_state, format_time_in_state};
-use super::selector;
+use super::selector::select_guest_at_risk;
 use super::unique_name::Risk;
 use crate::output::table::Table;
 use crate::output::text::or_unknown;
@@ -14,26 +14,23 @@ use crate::{CliResult, Client, Console};
 
 pub(super) async fn show_guest(name: &str, client: &Client, console: &mut Console) -> CliResult {
     let Guest { node_id, engine, key, .. } =
-        selector::select_guest_at_risk(name, Risk::Harmless, client).await?;
+        select_guest_at_risk(name, Risk::Harmless, client).await?;
     let detail = client.call(&GetGuest { node: node_id, engine, key }).await?;
     let pools = PoolNames::fetch(client).await?;
     let pool = pools.of(&detail.guest);
     if console.wants_json() {
         return console.print_json(&WithPool { object: &detail, pool });
     }
+
     let GuestDetail { guest, path, trouble: problem, effects, events, .. } = &detail;
     let mut table = Table::new(&[]);
-    let since = guest
-        .since
-        .as_ref()
-        .zip(format_time_in_state(guest))
-        .map(|(at, age)| format!("{at} ({age})"));
-    for (name, value) in [
+    let since = guest.since.as_ref().zip(format_time_in_state(guest));
+    for (label, value) in [
         ("name", Some(guest.full_name())),
         ("id", Some(guest.id.clone())),
         ("kind", Some(guest.kind.as_str().to_owned())),
         ("state", Some(format_state(guest))),
-        ("since", since),
+        ("since", since.map(|(at, age)| format!("{at} ({age})"))),
         ("cpu", Some(format_cpu(guest))),
         ("memory", Some(format_memory(guest))),
         ("addresses", Some(guest.addresses.join(" "))),
@@ -46,16 +43,18 @@ pub(super) async fn show_guest(name: &str, client: &Client, console: &mut Consol
         ("permission path", Some(path.clone())),
         ("stop", effects.get(Action::Stop.as_str()).cloned()),
     ] {
-        table.add_row([name, or_unknown(value.as_deref())]);
+        table.add_row([label, or_unknown(value.as_deref())]);
     }
-    for moment in events {
-        let at = UNIX_EPOCH
-            + Duration::from_secs(u64::from(u32::try_from(moment.at_ms / 1000).unwrap_or(0)));
-        table.add_row([
-            "event",
-            &format!("{} {}", humantime::format_rfc3339_seconds(at), moment.message),
-        ]);
+    for event in events {
+        // A time beyond 2106 is shown as the epoch.
+        let seconds = u32::try_from(event.at_ms / 1000).unwrap_or(0);
+        let time =
+            humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds.into()));
+        table.add_row(["event", &format!("{} {}", time, event.message)]);
     }
-    problem.iter().for_each(|problem| console.print_info(problem));
+
+    if let Some(problem) = problem {
+        console.print_info(problem);
+    }
     console.print_table(&table)
 }

@@ -6,10 +6,11 @@ use peerage_api::guests::snapshots::{
     AcceptedJob, AddSnapshot, ListSnapshots, RemoveSnapshot, RollBackSnapshot, SNAPSHOT_ENGINES,
     SnapshotName, format_time_ms,
 };
+use peerage_api::guests::vms::TEMPLATE_STATUS;
 use peerage_api::{ApiError, JsonResponse, Operation};
 
 use super::accepted_job::DetachArgs;
-use super::batch::{Batch, BatchArgs, JobCost, Submission, is_template};
+use super::batch::{Batch, BatchArgs, JobCost, Submission};
 use super::selector::{only_name, select_guest, select_guest_at_risk, usage_error};
 use super::unique_name::Risk;
 use crate::completion::guest_completer;
@@ -65,9 +66,7 @@ impl SelectionArgs {
     fn take_name(&mut self) -> Result<String, ApiError> {
         match self.guests.pop() {
             Some(name) if !self.guests.is_empty() => Ok(name),
-            _ => Err(usage_error(
-                "the name of the snapshot is missing: add it after the guest".to_owned(),
-            )),
+            _ => Err(usage_error("the name of the snapshot is missing: add it after the guest")),
         }
     }
 
@@ -97,7 +96,9 @@ impl SelectionArgs {
         console: &mut Console,
     ) -> CliResult {
         let confirmation = self.batch.confirmation;
-        if let (Some(name), false) = (only_name(&self.guests), self.dry_run) {
+        if !self.dry_run
+            && let Some(name) = only_name(&self.guests)
+        {
             let guest = select_guest(name, client).await?;
             if let Some(loss) = loss(name) {
                 confirmation.require(&loss, console)?;
@@ -110,7 +111,7 @@ impl SelectionArgs {
         batch.skip_in_filter("its engine has no snapshots", |guest| {
             !SNAPSHOT_ENGINES.contains(&guest.engine)
         });
-        batch.skip_in_filter("it is a template", is_template);
+        batch.skip_in_filter("it is a template", |guest| guest.engine_state == TEMPLATE_STATUS);
         if self.dry_run {
             return batch.print_selection(console);
         }
@@ -131,45 +132,17 @@ pub(super) async fn run_snapshot_command(
     console: &mut Console,
 ) -> CliResult {
     match command {
-        SnapshotCommand::List { guest } => {
-            let Guest { node_id: node, engine, key, .. } =
-                select_guest_at_risk(&guest, Risk::Harmless, client).await?;
-            list_snapshots(&guest, &ListSnapshots { node, engine, key }, client, console).await
-        }
+        SnapshotCommand::List { guest } => list_snapshots(&guest, client, console).await,
         SnapshotCommand::Add { mut selection, memory, description } => {
             let name = selection.take_name()?;
-            let name = name.parse::<SnapshotName>().map_err(|why| usage_error(why.to_string()))?;
+            let name = name.parse::<SnapshotName>().map_err(usage_error)?;
             let request_for = |Guest { node_id: node, engine, key, .. }| {
                 let description = description.clone().unwrap_or_default();
                 AddSnapshot { node, engine, key, snapshot: name.clone(), memory, description }
             };
             selection.run(request_for, |_| None, client, console).await
         }
-        SnapshotCommand::Rollback(mut selection) => {
-            let name = selection.take_name()?;
-            let discard = selection.find_later_snapshots(&name, client).await?;
-            if !discard.is_empty() {
-                console.warn(format_args!(
-                    "the rollback destroys the later snapshots {}",
-                    discard.join(", ")
-                ));
-            }
-            let request_for = |Guest { node_id: node, engine, key, .. }| RollBackSnapshot {
-                node,
-                engine,
-                key,
-                snapshot: name.clone(),
-                discard: discard.clone(),
-            };
-            let loss = |guests: &str| {
-                let later = if discard.is_empty() { "" } else { ", destroys those snapshots" };
-                Some(format!(
-                    "this discards all changes to {guests} since the snapshot {name}{later}, and \
-                     closes its consoles"
-                ))
-            };
-            selection.run(request_for, loss, client, console).await
-        }
+        SnapshotCommand::Rollback(selection) => roll_back(selection, client, console).await,
         SnapshotCommand::Remove(mut selection) => {
             let name = selection.take_name()?;
             let request_for = |Guest { node_id: node, engine, key, .. }| RemoveSnapshot {
@@ -184,13 +157,39 @@ pub(super) async fn run_snapshot_command(
     }
 }
 
-async fn list_snapshots(
-    guest: &str,
-    request: &ListSnapshots,
+async fn roll_back(
+    mut selection: SelectionArgs,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let list = client.call(request).await?;
+    let name = selection.take_name()?;
+    let discard = selection.find_later_snapshots(&name, client).await?;
+    if !discard.is_empty() {
+        console
+            .warn(format_args!("the rollback destroys the later snapshots {}", discard.join(", ")));
+    }
+
+    let request_for = |Guest { node_id: node, engine, key, .. }| RollBackSnapshot {
+        node,
+        engine,
+        key,
+        snapshot: name.clone(),
+        discard: discard.clone(),
+    };
+    let loss = |guests: &str| {
+        let later = if discard.is_empty() { "" } else { ", destroys those snapshots" };
+        Some(format!(
+            "this discards all changes to {guests} since the snapshot {name}{later}, and \
+             closes its consoles"
+        ))
+    };
+    selection.run(request_for, loss, client, console).await
+}
+
+async fn list_snapshots(guest: &str, client: &Client, console: &mut Console) -> CliResult {
+    let Guest { node_id: node, engine, key, .. } =
+        select_guest_at_risk(guest, Risk::Harmless, client).await?;
+    let list = client.call(&ListSnapshots { node, engine, key }).await?;
     if console.wants_json() {
         return console.print_json(&list);
     }

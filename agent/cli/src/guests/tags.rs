@@ -6,7 +6,7 @@ use peerage_api::guests::{Guest, TagGuest, TagNode};
 use peerage_api::target::Target;
 use peerage_api::{ApiError, ErrorCode};
 
-use super::selector::{self, usage_error};
+use super::selector::{select_guests, usage_error};
 use super::unique_name::Risk;
 use crate::output::text::{or_unknown, to_single_line};
 use crate::vm_warnings::print_vm_warnings;
@@ -29,69 +29,59 @@ pub(super) async fn tag_guests(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let mut all = Vec::new();
-    let choice = selector::select_guests(selectors, Risk::Destructive, client, console).await?;
-    for Guest { node_id, engine, key, .. } in choice.guests.clone() {
-        let tagged = client
-            .call(&TagGuest {
-                node: node_id,
-                engine,
-                key,
-                add: add.clone(),
-                remove: remove.clone(),
-            })
-            .await?;
-        console.print_info(format_args!(
-            "{}: {}",
-            to_single_line(&tagged.result.name),
-            or_unknown(Some(&tagged.result.tags.join(",")))
-        ));
-        print_vm_warnings(&tagged.vm_warnings, console);
-        all.push(tagged);
+    let selection = select_guests(selectors, Risk::Destructive, client, console).await?;
+    let mut responses = Vec::new();
+    for Guest { node_id: node, engine, key, .. } in selection.guests.clone() {
+        let request = TagGuest { node, engine, key, add: add.clone(), remove: remove.clone() };
+        let response = client.call(&request).await?;
+        print_tags(&to_single_line(&response.result.name), &response.result.tags, console);
+        print_vm_warnings(&response.vm_warnings, console);
+        responses.push(response);
     }
     if console.wants_json() {
-        console.print_json(&all)?;
+        console.print_json(&responses)?;
     }
-    choice.check_complete()
+    selection.check_complete()
 }
 
 pub(super) async fn tag_nodes(
-    mut nodes: Vec<String>,
+    selectors: Vec<String>,
     TagArgs { add, remove }: TagArgs,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    if nodes.iter().any(|word| word.contains(':')) {
-        let text = nodes.join(" ");
-        let target = Target::of_nodes(&text).map_err(ApiError::from)?;
-        if !target.is_explicit() {
-            return Err(usage_error(format!(
-                "{text:?} is not a list of node names, or a filter such as name:pve-*"
-            ))
-            .into());
-        }
-        let members = client.call(&ListMembers {}).await?.into_iter();
-        nodes = members
-            .filter(|member| !member.state.is_gone() && target.matches(member))
-            .map(|member| member.id)
-            .collect();
-        if nodes.is_empty() {
-            return Err(
-                ApiError::new(ErrorCode::NotFound, format!("no node matches {text}")).into()
-            );
-        }
+    let mut responses = Vec::new();
+    for node in select_nodes(selectors, client).await? {
+        let request = TagNode { node, add: add.clone(), remove: remove.clone() };
+        let response = client.call(&request).await?;
+        print_tags(&response.result.name, &response.result.tags, console);
+        print_vm_warnings(&response.vm_warnings, console);
+        responses.push(response);
     }
-    let mut all = Vec::new();
-    for node in nodes {
-        let tagged =
-            client.call(&TagNode { node, add: add.clone(), remove: remove.clone() }).await?;
-        console.print_info(format_args!(
-            "{}: {}",
-            tagged.result.name,
-            or_unknown(Some(&tagged.result.tags.join(",")))
-        ));
-        print_vm_warnings(&tagged.vm_warnings, console);
-        all.push(tagged);
+    if console.wants_json() { console.print_json(&responses) } else { Ok(()) }
+}
+
+/// Resolves a filter to the IDs of its nodes. Names are returned as they are.
+async fn select_nodes(selectors: Vec<String>, client: &Client) -> Result<Vec<String>, ApiError> {
+    if !selectors.iter().any(|word| word.contains(':')) {
+        return Ok(selectors);
     }
-    if console.wants_json() { console.print_json(&all) } else { Ok(()) }
+    let text = selectors.join(" ");
+    let filter = Target::of_nodes(&text)?;
+    if !filter.is_explicit() {
+        let message =
+            format!("{text:?} is not a list of node names, or a filter such as name:pve-*");
+        return Err(usage_error(message));
+    }
+
+    let mut members = client.call(&ListMembers {}).await?;
+    members.retain(|member| !member.state.is_gone() && filter.matches(member));
+    if members.is_empty() {
+        return Err(ApiError::new(ErrorCode::NotFound, format!("no node matches {text}")));
+    }
+    Ok(members.into_iter().map(|member| member.id).collect())
+}
+
+fn print_tags(name: &str, tags: &[String], console: &mut Console) {
+    console.print_info(format_args!("{}: {}", name, or_unknown(Some(&tags.join(",")))));
 }

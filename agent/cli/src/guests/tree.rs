@@ -42,16 +42,17 @@ pub(crate) async fn print_tree(
         format_count(guests, "guest")
     ))?;
 
-    let mut top = Vec::from_iter(&branches);
-    top.retain(|branch| {
+    // A node that is itself a listed guest is drawn child_prefix that guest.
+    let mut roots = Vec::from_iter(&branches);
+    roots.retain(|branch| {
         let mut guests = branches.iter().flat_map(|other| &other.guests);
         branch.host.is_none() || !guests.any(|guest| guest.member.as_ref() == Some(&branch.name))
     });
-    let mut drawing = TreePrinter { branches: &branches, table: Table::new(&[]) };
-    for (at, branch) in top.iter().enumerate() {
-        drawing.add_node(branch, "", at + 1 == top.len());
+    let mut printer = TreePrinter { branches: &branches, table: Table::new(&[]) };
+    for (index, branch) in roots.iter().enumerate() {
+        printer.add_node(branch, "", index + 1 == roots.len());
     }
-    console.print_table(&drawing.table)?;
+    console.print_table(&printer.table)?;
     print_inventory_problems(&branches, console);
     Ok(())
 }
@@ -69,24 +70,21 @@ impl TreePrinter<'_> {
             }
             None => branch.state.to_string(),
         };
-        let below =
+        let child_prefix =
             self.add_row(prefix, is_last, [&branch.name, "node", &state, &branch.tags.join(",")]);
-        for (at, guest) in branch.guests.iter().enumerate() {
-            self.add_guest(guest, &below, at + 1 == branch.guests.len());
+        for (index, guest) in branch.guests.iter().enumerate() {
+            self.add_guest(guest, &child_prefix, index + 1 == branch.guests.len());
         }
     }
 
     fn add_guest(&mut self, guest: &Guest, prefix: &str, is_last: bool) {
-        let what = format!("{} {}", guest.engine, guest.kind.as_str());
-        let below = self.add_row(
-            prefix,
-            is_last,
-            [&guest.name, &what, &format_state(guest), &guest.tags.join(",")],
-        );
-        if let Some(inside) =
+        let kind = format!("{} {}", guest.engine, guest.kind.as_str());
+        let cells = [&*guest.name, &kind, &format_state(guest), &guest.tags.join(",")];
+        let child_prefix = self.add_row(prefix, is_last, cells);
+        if let Some(nested_node) =
             self.branches.iter().find(|branch| Some(&branch.name) == guest.member.as_ref())
         {
-            self.add_node(inside, &below, true);
+            self.add_node(nested_node, &child_prefix, true);
         }
     }
 
@@ -95,10 +93,10 @@ impl TreePrinter<'_> {
         &mut self,
         prefix: &str,
         is_last: bool,
-        [name, what, state, tags]: [&str; 4],
+        [name, kind, state, tags]: [&str; 4],
     ) -> String {
-        let (twig, below) = if is_last { ("└─ ", "   ") } else { ("├─ ", "│  ") };
-        self.table.add_row([&format!("{prefix}{twig}{name}"), what, state, tags]);
-        format!("{prefix}{below}")
+        let (twig, indent) = if is_last { ("└─ ", "   ") } else { ("├─ ", "│  ") };
+        self.table.add_row([&format!("{prefix}{twig}{name}"), kind, state, tags]);
+        format!("{prefix}{indent}")
     }
 }

@@ -81,6 +81,7 @@ fn has_moved(old: &Guest, guests: &[Guest]) -> bool {
         && guests.iter().any(|guest| guest.id == old.id && guest.age_s.is_none())
 }
 
+/// Picks the only match. A node whose list is missing or outdated may have another one.
 fn choose(
     text: &str,
     name: &GuestName,
@@ -155,6 +156,7 @@ fn distinct_name(guest: &Guest, matches: &[&Guest]) -> String {
     }
 }
 
+/// Joins the first [`LISTED_MAX`] names, and counts the rest.
 pub(super) fn join_some(names: &[String], separator: &str) -> String {
     match names.split_at_checked(LISTED_MAX) {
         Some((first, rest)) if !rest.is_empty() => {

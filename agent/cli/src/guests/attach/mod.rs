@@ -1,4 +1,7 @@
 //! `peerage guest console`, `guest exec` and `node shell`.
+//!
+//! Each opens a console over a WebSocket. `session` connects that to the standard streams, which
+//! `terminal` reads and writes. If the guest migrates, the console is opened again on its new node.
 
 mod escape;
 mod session;
@@ -13,11 +16,12 @@ use peerage_api::guests::Guest;
 use peerage_api::guests::consoles::{
     ConsoleKind, ConsoleRequest, OpenGuestConsole, OpenNodeShell, console_error,
 };
-use peerage_api::{ApiError, ErrorCode, Operation};
+use peerage_api::{ApiError, Operation};
 use tokio::time::sleep;
 
 use self::escape::EscapeKey;
 use self::session::{Input, SessionEnd, SessionOptions};
+use super::selector::usage_error;
 use crate::completion::{guest_completer, node_completer};
 use crate::{CliResult, Client, Console};
 
@@ -96,15 +100,8 @@ pub(crate) async fn attach_to_guest(
     let request = ConsoleRequest { console: kind, force: args.force, ..ConsoleRequest::default() };
     let streams =
         StreamArgs { tty: false, no_stdin: false, interactive: true, escape: args.escape };
-    let end = attach(
-        &operation_for(&guest, kind)?,
-        &guest.full_name(),
-        request,
-        streams,
-        client,
-        console,
-    )
-    .await?;
+    let operation = operation_for(&guest, kind)?;
+    let end = attach(&operation, &guest.full_name(), request, streams, client, console).await?;
     exit_after(Ok(end), console)
 }
 
@@ -118,15 +115,8 @@ pub(crate) async fn exec_in_guest(
     let request = ConsoleRequest { command: args.command, ..ConsoleRequest::default() };
     let running = async {
         let guest = guest?;
-        attach(
-            &operation_for(&guest, request.console)?,
-            &guest.full_name(),
-            request,
-            args.streams,
-            client,
-            console,
-        )
-        .await
+        let operation = operation_for(&guest, request.console)?;
+        attach(&operation, &guest.full_name(), request, args.streams, client, console).await
     };
     exit_after(running.await, console)
 }
@@ -183,15 +173,16 @@ async fn attach(
     let has_keyboard = !args.no_stdin && io::stdin().is_terminal();
     let has_command = !request.command.is_empty();
     if args.tty || (has_keyboard && !has_command) {
-        (request.terminal, request.term) = (Some(terminal::size()), std::env::var("TERM").ok());
+        request.terminal = Some(terminal::size());
+        request.term = std::env::var("TERM").ok();
     }
-    request.validate().map_err(|error| ApiError::new(ErrorCode::BadRequest, error.to_string()))?;
+    request.validate().map_err(usage_error)?;
     let is_raw = has_keyboard && request.terminal.is_some();
     let options = SessionOptions {
         reads_stdin: !args.no_stdin,
         is_raw,
         is_serial: request.console == ConsoleKind::Serial,
-        escape: args.escape.escape.byte().filter(|_| is_raw),
+        escape: if is_raw { args.escape.escape.byte() } else { None },
     };
 
     let mut operation = operation.clone();
@@ -201,39 +192,42 @@ async fn attach(
         // The operation names its node, so `--node` has nothing to add.
         let socket = client.clone().through(None).open_duplex(&operation).await?;
         let opening = session::open(&socket, request.clone());
-        let moved = console.with_progress(&format!("connecting to {name}"), opening).await?;
-        if moved.is_none() && is_raw && !has_command {
-            let escape = options.escape.map(|_| format!("; {} disconnects", args.escape.escape));
-            let prompt = if options.is_serial { "; press Enter if there is no prompt" } else { "" };
-            console.print_info(match std::mem::replace(&mut has_connected, true) {
-                true => "the VM has migrated, and the console has followed it".to_owned(),
-                false => format!("connected to {name}{}{prompt}", escape.unwrap_or_default()),
-            });
+        let new_node = console.with_progress(&format!("connecting to {name}"), opening).await?;
+        if new_node.is_none() && is_raw && !has_command {
+            if has_connected {
+                console.print_info("the VM has migrated, and the console has followed it");
+            } else {
+                console.print_info(greeting(name, args.escape.escape, options));
+            }
+            has_connected = true;
         }
-        let end = match moved {
+
+        let end = match new_node {
             Some(node) => SessionEnd::Moved(node),
             None => session::run(&socket, options, &mut input).await?,
         };
-        return Ok(match end {
+        let notice = match end {
             SessionEnd::Moved(node) => {
                 operation.set_node(node);
                 sleep(RECONNECT_DELAY).await;
                 continue;
             }
-            SessionEnd::Exit(Some(code)) => code.into(),
+            SessionEnd::Exit(Some(code)) => return Ok(code.into()),
+            SessionEnd::Signal(number) => return Ok(128 + number),
             SessionEnd::Exit(None) => {
-                console.print_info(
-                    "the console was closed: the VM has stopped, or another session has taken it over",
-                );
-                if has_command { EXIT_UNKNOWN } else { 0 }
+                "the console was closed: the VM has stopped, or another session has taken it over"
             }
-            SessionEnd::Escape => {
-                console.print_info(format_args!("disconnected from {name}"));
-                if has_command { EXIT_UNKNOWN } else { 0 }
-            }
-            SessionEnd::Signal(number) => 128 + number,
-        });
+            SessionEnd::Escape => &format!("disconnected from {name}"),
+        };
+        console.print_info(notice);
+        return Ok(if has_command { EXIT_UNKNOWN } else { 0 });
     }
+}
+
+fn greeting(name: &str, escape_key: EscapeKey, options: SessionOptions) -> String {
+    let escape = options.escape.map(|_| format!("; {} disconnects", escape_key));
+    let prompt = if options.is_serial { "; press Enter if there is no prompt" } else { "" };
+    format!("connected to {name}{}{prompt}", escape.unwrap_or_default())
 }
 
 /// Ends the process, because [`Exit`](peerage_api::Exit) cannot hold a command's exit code.

@@ -1,10 +1,10 @@
-//! The client's end of a console.
+//! The client's end of a console: [`open`] waits until it is ready, and [`run`] then passes input,
+//! output and resizes until it ends.
 
 use std::future::pending;
 use std::io;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::select_all;
 use peerage_api::duplex::{Control, Message};
 use peerage_api::guests::consoles::{Channel, ConsoleRequest};
@@ -12,10 +12,9 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_console::{Endpoint, MessageSocket, SocketError};
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::terminal::{self, RawMode};
+use super::terminal::{self, RawMode, StdinReader};
 
 /// The signals whose default action would leave the terminal in raw mode.
 const FATAL_SIGNALS: [Signal; 7] = [
@@ -53,7 +52,7 @@ pub(super) enum SessionEnd {
 
 /// Standard input, which outlasts a session if its guest migrates. Its thread starts at the first use.
 #[derive(Default)]
-pub(super) struct Input(Option<(mpsc::Receiver<io::Result<Bytes>>, oneshot::Receiver<()>)>);
+pub(super) struct Input(Option<StdinReader>);
 
 /// Sends the request, and waits until the console is ready. Returns the guest's new node instead, if
 /// it has just migrated.
@@ -79,57 +78,54 @@ pub(super) async fn run(
     Input(stdin): &mut Input,
 ) -> Result<SessionEnd, ApiError> {
     // Without raw mode, signals keep their disposition, as under nohup.
-    let fatal = FATAL_SIGNALS
-        .iter()
-        .filter(|_| options.is_raw)
-        .map(|number| signal(SignalKind::from_raw(number.as_raw())));
-    let mut fatal = fatal.collect::<io::Result<Vec<_>>>().map_err(setup_error)?;
+    let mut fatal_signals = Vec::new();
+    if options.is_raw {
+        for number in FATAL_SIGNALS {
+            fatal_signals.push(signal(SignalKind::from_raw(number.as_raw())).map_err(setup_error)?);
+        }
+    }
     let mut resizes = signal(SignalKind::window_change()).map_err(setup_error)?;
     let mut raw_mode = options.is_raw.then(RawMode::enter).transpose().map_err(setup_error)?;
 
     let endpoint = Endpoint::new(socket);
-    let (stdin, escaped) = stdin.get_or_insert_with(|| {
-        let (escape, escaped) = oneshot::channel();
-        (
-            if options.reads_stdin {
-                terminal::read_stdin(options.escape, escape)
-            } else {
-                mpsc::channel(1).1
-            },
-            escaped,
-        )
+    let StdinReader { chunks, escape_pressed } = stdin.get_or_insert_with(|| {
+        if options.reads_stdin { StdinReader::spawn(options.escape) } else { StdinReader::empty() }
     });
-    let can_escape = !escaped.is_terminated();
-    let input = async {
-        while let Some(data) = stdin.recv().await {
-            endpoint
-                .write(Channel::Main, data.map_err(|error| io_error("cannot read stdin", &error))?)
-                .await;
+    // A receiver that has completed in an earlier session must not be polled again.
+    let can_escape = !escape_pressed.is_terminated();
+    let send_input = async {
+        while let Some(chunk) = chunks.recv().await {
+            let data = chunk.map_err(|error| io_error("cannot read stdin", &error))?;
+            endpoint.write(Channel::Main, data).await;
         }
         socket.send(Control::Eof).await;
         pending().await
     };
-    let resizing = async {
+    let send_resizes = async {
         loop {
             // The first message covers a resize while the console was being opened.
             socket.send(Control::Resize(terminal::size())).await;
             resizes.recv().await;
         }
     };
-    let signalled =
-        async { select_all(fatal.iter_mut().map(|signal| Box::pin(signal.recv()))).await.1 };
+    let fatal_signal = async {
+        let arrivals = fatal_signals.iter_mut().map(|signal| Box::pin(signal.recv()));
+        let (_, index, _) = select_all(arrivals).await;
+        FATAL_SIGNALS[index].as_raw()
+    };
     let end = tokio::select! {
         biased;
-        index = signalled, if options.is_raw => Ok(SessionEnd::Signal(FATAL_SIGNALS[index].as_raw())),
-        never = resizing => never,
-        error = input => error,
-        Ok(()) = escaped, if can_escape => Ok(SessionEnd::Escape),
+        number = fatal_signal, if options.is_raw => Ok(SessionEnd::Signal(number)),
+        never = send_resizes => never,
+        error = send_input => error,
+        Ok(()) = escape_pressed, if can_escape => Ok(SessionEnd::Escape),
         end = receive_output(socket, &endpoint) => end,
         () = terminal::stdout_closed(), if options.is_serial => Ok(SessionEnd::Signal(Signal::PIPE.as_raw())),
     };
-    if let (Some(raw_mode), Ok(SessionEnd::Exit(Some(..128)) | SessionEnd::Moved(_))) =
-        (&mut raw_mode, &end)
-    {
+
+    // An exit code from 128 on means that a signal has ended the program.
+    let is_clean_end = matches!(end, Ok(SessionEnd::Exit(Some(..128)) | SessionEnd::Moved(_)));
+    if is_clean_end && let Some(raw_mode) = &mut raw_mode {
         raw_mode.is_cut_off = false;
     }
     drop(raw_mode);
@@ -146,7 +142,7 @@ async fn receive_output(
     socket: &MessageSocket,
     endpoint: &Endpoint<'_>,
 ) -> Result<SessionEnd, ApiError> {
-    let (queue, written) = terminal::write_output();
+    let (queue, write_result) = terminal::write_output();
     let receiving = async {
         let end = loop {
             match endpoint.next_control().await {
@@ -167,8 +163,8 @@ async fn receive_output(
         }
         Ok(())
     };
-    match tokio::try_join!(receiving, queueing, async { written.await.map_err(io::Error::other)? })
-    {
+    let writing = async { write_result.await.map_err(io::Error::other)? };
+    match tokio::try_join!(receiving, queueing, writing) {
         Ok((end, (), ())) => end,
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
             Ok(SessionEnd::Signal(Signal::PIPE.as_raw()))

@@ -70,35 +70,45 @@ impl Drop for RawMode {
     }
 }
 
-/// Reads stdin until its end, an error, or the escape key, which it reports through `escaped`.
-pub(super) fn read_stdin(
-    escape: Option<u8>,
-    escaped: oneshot::Sender<()>,
-) -> mpsc::Receiver<io::Result<Bytes>> {
-    let (sender, receiver) =
-        mpsc::channel(if escape.is_some() { KEYBOARD_READS_MAX } else { PIPE_READS_MAX });
-    thread::spawn(move || {
-        let mut buffer = vec![0; CHUNK_BYTES];
-        loop {
-            let data = match retry(|| rustix::io::read(io::stdin(), &mut buffer[..])) {
-                Ok(0) => return,
-                Ok(length) => &buffer[..length],
-                // nohup opens stdin for writing only.
-                Err(Errno::BADF) => return,
-                Err(error) => return drop(sender.blocking_send(Err(error.into()))),
-            };
-            let end = escape.and_then(|escape| data.iter().position(|byte| *byte == escape));
-            let data = Ok(Bytes::copy_from_slice(&data[..end.unwrap_or(data.len())]));
-            if end.is_some() {
-                let _ = (sender.try_send(data), escaped.send(()));
-                // Closing the channel would send the end of input, which is Ctrl-D.
-                return std::mem::forget(sender);
-            } else if sender.blocking_send(data).is_err() {
-                return;
+/// Receives what a thread reads from stdin.
+pub(super) struct StdinReader {
+    pub(super) chunks: mpsc::Receiver<io::Result<Bytes>>,
+    pub(super) escape_pressed: oneshot::Receiver<()>,
+}
+
+impl StdinReader {
+    /// Returns an input that has already ended.
+    pub(super) fn empty() -> Self {
+        Self { chunks: mpsc::channel(1).1, escape_pressed: oneshot::channel().1 }
+    }
+
+    /// Starts to read until the end of stdin, an error, or the `escape` key.
+    pub(super) fn spawn(escape: Option<u8>) -> Self {
+        let capacity = if escape.is_some() { KEYBOARD_READS_MAX } else { PIPE_READS_MAX };
+        let (sender, chunks) = mpsc::channel(capacity);
+        let (escape_sender, escape_pressed) = oneshot::channel();
+        thread::spawn(move || {
+            let mut buffer = vec![0; CHUNK_BYTES];
+            loop {
+                let data = match retry(|| rustix::io::read(io::stdin(), &mut buffer[..])) {
+                    // nohup opens stdin for writing only.
+                    Ok(0) | Err(Errno::BADF) => return,
+                    Ok(length) => &buffer[..length],
+                    Err(error) => return drop(sender.blocking_send(Err(error.into()))),
+                };
+                if let Some(end) = data.iter().position(|byte| Some(*byte) == escape) {
+                    let _ = sender.try_send(Ok(Bytes::copy_from_slice(&data[..end])));
+                    let _ = escape_sender.send(());
+                    // Closing the channel would send the end of input, which is Ctrl-D.
+                    return std::mem::forget(sender);
+                }
+                if sender.blocking_send(Ok(Bytes::copy_from_slice(data))).is_err() {
+                    return;
+                }
             }
-        }
-    });
-    receiver
+        });
+        Self { chunks, escape_pressed }
+    }
 }
 
 /// Returns the queue of stdout and stderr, and the result of writing it until it is closed.
@@ -107,14 +117,11 @@ pub(super) fn write_output() -> (mpsc::Sender<(Channel, Bytes)>, oneshot::Receiv
     let (sender, mut queue) = mpsc::channel::<(Channel, Bytes)>(1);
     let (done, result) = oneshot::channel();
     thread::spawn(move || {
-        let written =
-            std::iter::from_fn(|| queue.blocking_recv()).try_for_each(|(channel, data)| {
-                match channel {
-                    Channel::Main => write_all(io::stdout(), &data),
-                    Channel::Stderr => write_all(io::stderr(), &data),
-                }
-            });
-        let _ = done.send(written);
+        let mut chunks = std::iter::from_fn(|| queue.blocking_recv());
+        let _ = done.send(chunks.try_for_each(|(channel, data)| match channel {
+            Channel::Main => write_all(io::stdout(), &data),
+            Channel::Stderr => write_all(io::stderr(), &data),
+        }));
     });
     (sender, result)
 }

@@ -1,23 +1,19 @@
-//! `peerage node`: maintenance and node tags, and the dispatch of its other subcommands.
+//! `peerage node`: its subcommands, and their dispatch.
 
-use std::num::NonZeroU32;
+mod maintenance;
 
 use clap::{Args, Subcommand};
-use peerage_api::guests::{DrainNode, DrainReport, ResumeNode, StepOutcome};
-use peerage_api::monitor::tasks::ListTasks;
+use peerage_api::Span;
+use peerage_api::guests::{DrainNode, ResumeNode};
 use peerage_api::rollout::updates::{REBOOT, SHUTDOWN};
-use peerage_api::{ApiError, ErrorCode, Span};
 
+use self::maintenance::{drain_node, resume_node};
 use super::attach::{ShellArgs, open_node_shell};
 use super::tags::{TagArgs, tag_nodes};
 use crate::cluster::{inventory, invite, members, reachability};
 use crate::completion::node_completer;
-use crate::jobs::{format_bar, print_follow_hint};
 use crate::monitor::alerts::{AckArgs, AlertsArgs, acknowledge_alert, list_alerts};
-use crate::output::table::Table;
-use crate::output::text::format_count;
 use crate::rollout::{NodePowerArgs, power_node};
-use crate::vm_warnings::VmWarnings;
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Subcommand)]
@@ -138,60 +134,14 @@ pub(crate) async fn run_node_command(
         NodeCommand::Inventory(args) => inventory::print_inventory(args, client, console).await,
         NodeCommand::Drain { args, migrate, reason, timeout, yes } => {
             let MaintenanceArgs { node, dry_run, detach, mark_only } = args;
-            let request = DrainNode {
-                migrate,
-                node,
-                dry_run,
-                reason: reason.unwrap_or_default(),
-                timeout,
-                detach,
-                mark_only,
-            };
-            let mut warnings = VmWarnings::default();
-            if !dry_run && !mark_only {
-                let check = DrainNode { dry_run: true, ..request.clone() };
-                let plan = console.with_progress("checking", client.call(&check)).await?;
-                warnings.print(&plan.vm_warnings, console);
-                let migrated = &plan.migrated;
-                let planned =
-                    plan.steps.iter().filter(|step| step.outcome == StepOutcome::Planned).count();
-                let stops = format_count(planned.saturating_sub(migrated.len()) as u64, "guest");
-                let what = match migrate {
-                    true => format!(
-                        "migrate {} and stop {stops} of {}",
-                        format_count(migrated.len() as u64, "VM"),
-                        plan.node
-                    ),
-                    false => format!("stop {stops} of {}", plan.node),
-                };
-                if yes || !console.can_prompt() {
-                    console.print_info(format_args!("{}about to {what}", steps_table(&plan)));
-                } else if !console.confirm(&steps_table(&plan), &format!("{what}?"))? {
-                    return Err(ApiError::new(ErrorCode::Refused, "nothing was done").into());
-                }
-            }
-            let bar = async || fetch_bar(&request.node, "node.drain", client).await;
-            let report =
-                console.with_progress_detail("draining", bar, client.call(&request)).await?;
-            warnings.print(&report.vm_warnings, console);
-            print_drain_report(&report, dry_run || detach, console)
+            let reason = reason.unwrap_or_default();
+            let request = DrainNode { migrate, node, dry_run, reason, timeout, detach, mark_only };
+            drain_node(&request, yes, client, console).await
         }
-        NodeCommand::Resume {
-            args: MaintenanceArgs { node, dry_run, detach, mark_only },
-            migrate,
-        } => {
-            let mut request = ResumeNode { node, dry_run, detach, mark_only, migrate };
-            if !(migrate || dry_run || mark_only) && console.can_prompt() {
-                let plan = client.call(&ResumeNode { dry_run: true, ..request.clone() }).await?;
-                let question =
-                    format!("bring {} back?", format_count(plan.migrated.len() as u64, "VM"));
-                request.migrate =
-                    !plan.migrated.is_empty() && console.confirm(&steps_table(&plan), &question)?;
-            }
-            let bar = async || fetch_bar(&request.node, "node.resume", client).await;
-            let report =
-                console.with_progress_detail("resuming", bar, client.call(&request)).await?;
-            print_drain_report(&report, dry_run || detach, console)
+        NodeCommand::Resume { args, migrate } => {
+            let MaintenanceArgs { node, dry_run, detach, mark_only } = args;
+            let request = ResumeNode { node, dry_run, detach, mark_only, migrate };
+            resume_node(request, client, console).await
         }
         NodeCommand::Reboot(args) => power_node(REBOOT, args, client, console).await,
         NodeCommand::Shutdown(args) => power_node(SHUTDOWN, args, client, console).await,
@@ -199,58 +149,4 @@ pub(crate) async fn run_node_command(
         NodeCommand::Ack(args) => acknowledge_alert(args, client, console).await,
         NodeCommand::Tag { nodes, tags } => tag_nodes(nodes, tags, client, console).await,
     }
-}
-
-/// Returns the progress bar of a node's latest task with this action.
-async fn fetch_bar(node: &str, action: &str, client: &Client) -> Option<String> {
-    let node = Some(node.to_owned());
-    let action = Some(action.to_owned());
-    let request = ListTasks { node, action, limit: Some(NonZeroU32::MIN), ..ListTasks::default() };
-    client.call(&request).await.ok()?.tasks.pop()?.job?.progress.map(format_bar)
-}
-
-fn steps_table(report: &DrainReport) -> Table {
-    let mut table =
-        Table::new(if report.steps.is_empty() { &[] } else { &["GUEST", "OUTCOME", "MESSAGE"] });
-    for step in &report.steps {
-        table.add_row([
-            &format!("{}:{}", step.engine, step.name),
-            step.outcome.as_str(),
-            &step.message,
-        ]);
-    }
-    table
-}
-
-fn print_drain_report(report: &DrainReport, is_plan: bool, console: &mut Console) -> CliResult {
-    if console.wants_json() {
-        console.print_json(report)?
-    } else {
-        console.print_table(&steps_table(report))?
-    }
-    let node = &report.node;
-    report
-        .unseen
-        .iter()
-        .for_each(|engine| console.print_info(format_args!("guests may still run:  {engine}")));
-    match &report.maintenance {
-        Some(maintenance) => console
-            .print_info(format_args!("{node} is in maintenance ({})", maintenance.phase.as_str())),
-        None => console.print_info(format_args!("{node} is out of maintenance")),
-    }
-    if let Some(task) = report.task.as_ref().filter(|_| is_plan) {
-        print_follow_hint(task, console);
-    }
-    if is_plan || report.is_complete() {
-        return Ok(());
-    }
-    let hint = format!(
-        "fix the cause and try again; `peerage node resume {node}` starts what was stopped"
-    );
-    let failed = report.steps.iter().filter(|step| step.outcome == StepOutcome::Failed);
-    let names = Vec::from_iter(failed.map(|step| step.name.as_str())).join(", ");
-    let names = if names.is_empty() { names } else { format!(": {names}") };
-    Err(ApiError::new(ErrorCode::Failed, format!("not all guests of {node} changed state{names}"))
-        .hint(hint)
-        .into())
 }

@@ -162,7 +162,23 @@ async fn adopt_and_wait(
     Ok(submission.accepted.plan)
 }
 
-fn needs_consent(plan: &VmDetails) -> bool {
+/// Lists the differences of a plan that need consent, if any, and has the user accept the `risk`.
+pub(super) fn require_consent(
+    plan: &VmDetails,
+    risk: &str,
+    confirmation: Confirmation,
+    console: &mut Console,
+) -> CliResult {
+    if !needs_consent(plan) {
+        return Ok(());
+    }
+    for difference in plan.differences.iter().filter(|difference| difference.needs_consent) {
+        console.print_info(difference);
+    }
+    confirmation.require(risk, console)
+}
+
+pub(super) fn needs_consent(plan: &VmDetails) -> bool {
     plan.differences.iter().any(|difference| difference.needs_consent)
 }
 
@@ -177,14 +193,8 @@ async fn submit_with_consent(
         let probe = AdoptVm { dry_run: true, ..request.clone() };
         // The permit ends here, so that nobody can use it while root decides.
         let plan = submit(args, &probe, client, console).await?.accepted.plan;
-        if needs_consent(&plan) {
-            for difference in plan.differences.iter().filter(|difference| difference.needs_consent)
-            {
-                console.print_info(difference);
-            }
-            let risk = format!("the adoption changes {} as listed, from its next start", plan.name);
-            args.confirmation.require(&risk, console)?;
-        }
+        let risk = format!("the adoption changes {} as listed, from its next start", plan.name);
+        require_consent(&plan, &risk, args.confirmation, console)?;
     }
     submit(args, &request, client, console).await
 }

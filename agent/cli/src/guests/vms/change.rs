@@ -195,39 +195,52 @@ pub(super) async fn change_vm(args: SetArgs, client: &Client, console: &mut Cons
         ..args.hardware.request
     };
     if changes == VmChanges::default() {
-        let error = usage_error("no change was given".to_owned());
+        let error = usage_error("no change was given");
         return Err(error.hint("`peerage guest set --help` lists the options").into());
     }
 
     let (node, uuid) = select_vm(&args.guest, client).await?;
     let request = ChangeVm { node, uuid, changes, dry_run: args.job.dry_run };
-    let deletes_disks = !request.changes.remove_disks.is_empty() && !args.keep_disks;
-    if deletes_disks && !request.dry_run && !args.confirmation.yes {
-        // A dry run comes first, so that the user is not asked about a change that would fail.
-        client.call(&ChangeVm { dry_run: true, ..request.clone() }).await?;
-        let lookup = GetVm { node: request.node.clone(), uuid: request.uuid.clone() };
-        let vm = client.call(&lookup).await?;
-
-        let loss = loss_of_disks(vm, &request.changes.remove_disks);
-        require_terminal(&loss, console)?;
-        console.warn(loss.message);
-        args.confirmation.ask(&format!("Remove them from {}?", args.guest), console)?;
-    }
-
-    let hardware = &request.changes.hardware;
-    let names_firmware = request.changes.firmware.is_some()
-        || hardware.firmware_size.is_some()
-        || hardware.tpm.is_some();
-    if names_firmware && !request.dry_run && !args.confirmation.yes {
-        client.call(&ChangeVm { dry_run: true, ..request.clone() }).await?;
-        let lookup = GetVm { node: request.node.clone(), uuid: request.uuid.clone() };
-        if let Some(loss) = client.call(&lookup).await?.loss_of_firmware_state(&request.changes) {
-            args.confirmation.require(loss, console)?;
-        }
+    if !request.dry_run && !args.confirmation.yes {
+        confirm_losses(&args.guest, &request, args.confirmation, client, console).await?;
     }
 
     let accepted = console.with_progress("checking", client.call(&request)).await?;
     args.job.follow_and_report(VmAction::Change, &accepted, client, console).await
+}
+
+/// Has the user confirm a change that deletes disks, UEFI variables or a TPM.
+async fn confirm_losses(
+    guest: &str,
+    request: &ChangeVm,
+    confirmation: Confirmation,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let changes = &request.changes;
+    if !changes.remove_disks.is_empty() && !changes.keep_disks {
+        let vm = check_and_fetch_vm(request, client).await?;
+        let loss = loss_of_disks(vm, &changes.remove_disks);
+        require_terminal(&loss, console)?;
+        console.warn(loss.message);
+        confirmation.ask(&format!("Remove them from {}?", guest), console)?;
+    }
+
+    let hardware = &changes.hardware;
+    if changes.firmware.is_some() || hardware.firmware_size.is_some() || hardware.tpm.is_some() {
+        let vm = check_and_fetch_vm(request, client).await?;
+        if let Some(loss) = vm.loss_of_firmware_state(changes) {
+            confirmation.require(loss, console)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the VM as it is now. A dry run comes first, so that the user is not asked about a change
+/// that would fail.
+async fn check_and_fetch_vm(request: &ChangeVm, client: &Client) -> Result<VmDetails, ApiError> {
+    client.call(&ChangeVm { dry_run: true, ..request.clone() }).await?;
+    client.call(&GetVm { node: request.node.clone(), uuid: request.uuid.clone() }).await
 }
 
 /// Describes what removing these disks does. On a terminal the description is shown as a warning.

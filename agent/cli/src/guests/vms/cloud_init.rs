@@ -118,7 +118,7 @@ impl CloudInitArgs {
         let piped_keys = self.ssh_key.iter().filter(|path| is_standard_stream(path)).count();
         let stdin_readers = piped_keys + usize::from(self.password_stdin);
         if stdin_readers > 1 {
-            let error = usage_error("only one option can read stdin".to_owned());
+            let error = usage_error("only one option can read stdin");
             return Err(error.hint("give the SSH keys as files").into());
         }
 
@@ -140,7 +140,7 @@ impl CloudInitArgs {
             None
         };
         if password.as_ref().is_some_and(String::is_empty) {
-            let error = usage_error("the password is empty".to_owned());
+            let error = usage_error("the password is empty");
             return Err(error.hint("for a user without a password, leave the option out").into());
         }
 
@@ -164,7 +164,7 @@ fn fixed_addresses(values: Vec<String>) -> Result<Vec<String>, ApiError> {
     let (dhcp, addresses): (Vec<_>, Vec<_>) =
         values.into_iter().partition(|ip| ip.eq_ignore_ascii_case("dhcp"));
     if !dhcp.is_empty() && !addresses.is_empty() {
-        return Err(usage_error("--ip takes either dhcp or fixed addresses".to_owned()));
+        return Err(usage_error("--ip takes either dhcp or fixed addresses"));
     }
     Ok(addresses)
 }
@@ -175,7 +175,7 @@ fn read_public_keys(path: &Path, console: &mut Console) -> Result<String, ApiErr
     let keys = match to_authorized_keys(&text) {
         Ok(keys) => keys,
         Err(KeyFileError::PrivateKey) => return Err(private_key_error(path)),
-        Err(error) => return Err(usage_error(error.to_string())),
+        Err(error) => return Err(usage_error(error)),
     };
     if keys.is_empty() || !keys.iter().all(|line| looks_like_public_key(line)) {
         return Err(usage_error(format!("{} is not a list of public SSH keys", input_name(path)))

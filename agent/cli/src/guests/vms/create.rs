@@ -154,7 +154,7 @@ pub(super) async fn create_vm(
     console: &mut Console,
 ) -> CliResult {
     if args.net.len() > 1 && args.net.contains(&OrNone::None) {
-        return Err(usage_error("--net none cannot be combined with a card".to_owned()).into());
+        return Err(usage_error("--net none cannot be combined with a card").into());
     }
 
     // `None` asks for the default card, while `--net none` results in an empty list.

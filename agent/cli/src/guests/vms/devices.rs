@@ -172,29 +172,30 @@ fn set_fields<'t, Options, Details>(
     let keys: Vec<&str> = fields.iter().map(|field| field.key).collect();
     let mut seen_keys = BTreeSet::new();
     for pair in pairs {
-        let known = pair
-            .split_once('=')
-            .and_then(|(key, value)| Some((fields.iter().find(|field| field.key == key)?, value)));
-        let Some((field, value)) = known.filter(|(field, _)| seen_keys.insert(field.key)) else {
+        if let Some((key, value)) = pair.split_once('=')
+            && let Some(field) = fields.iter().find(|field| field.key == key)
+            && seen_keys.insert(key)
+        {
+            (field.set)(options, value).map_err(|error| value_error(field, value, error))?;
+        } else {
             return Err(DeviceError::Key(pair.to_owned(), keys.join(", ")));
-        };
-        (field.set)(options, value).map_err(|why| match field.control.choices() {
-            Some(choices) => {
-                let values: Vec<&str> = choices.iter().map(|choice| choice.value).collect();
-                DeviceError::Choice(field.key, value.to_owned(), values.join(", "))
-            }
-            None => DeviceError::Value(why),
-        })?;
+        }
     }
     Ok(())
+}
+
+/// Returns the error for an invalid value, with the field's choices if it has a fixed list of them.
+fn value_error<O, D>(field: &DeviceField<O, D>, value: &str, error: ValueError) -> DeviceError {
+    let Some(choices) = field.control.choices() else { return DeviceError::Value(error) };
+    let values: Vec<&str> = choices.iter().map(|choice| choice.value).collect();
+    DeviceError::Choice(field.key, value.to_owned(), values.join(", "))
 }
 
 pub(super) fn parse_net_or_none(text: &str) -> Result<OrNone<NicOptions>, DeviceError> {
     if text == "none" {
         return Ok(OrNone::None);
     }
-    let net = parse_net(text)?;
-    Ok(OrNone::Value(net))
+    parse_net(text).map(OrNone::Value)
 }
 
 /// Parses `CARD=NETWORK[,tag=N][,mac=M]`.
@@ -210,8 +211,7 @@ pub(super) fn parse_iso_or_none(text: &str) -> Result<OrNone<ImageRef>, DeviceEr
     if text == "none" {
         return Ok(OrNone::None);
     }
-    let image = text.parse::<ImageRef>().map_err(DeviceError::Image)?;
-    Ok(OrNone::Value(image))
+    text.parse().map(OrNone::Value).map_err(DeviceError::Image)
 }
 
 #[cfg(test)]

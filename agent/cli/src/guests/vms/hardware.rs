@@ -70,10 +70,7 @@ fn add_container_rows(table: &mut Table, vm: &VmDetails, container: &ContainerDe
     if let Some(uid) = container.root_uid {
         table.add_field("root", &format!("user ID {uid} on the host"));
     }
-    table.add_field("onboot", &vm.onboot.to_string());
-    if !vm.startup.is_empty() {
-        table.add_field("startup", &vm.startup.to_string());
-    }
+    add_startup_rows(table, vm);
     table.add_field("protection", &vm.protection.to_string());
     table.add_field("template", &vm.template.to_string());
     if let Some(settings) = &vm.cloud_init {
@@ -89,10 +86,8 @@ fn add_vm_rows(table: &mut Table, vm: &VmDetails) {
             table.add_field(field.flag, &value);
         }
         if field.item == HardwareItem::Cpu {
-            table.add_field(
-                "machine",
-                &format!("{}, {}", vm.machine, if vm.kvm { "KVM" } else { "emulated" }),
-            );
+            let mode = if vm.kvm { "KVM" } else { "emulated" };
+            table.add_field("machine", &format!("{}, {}", vm.machine, mode));
         }
     }
     match vm.hardware.tpm {
@@ -122,30 +117,31 @@ fn add_vm_rows(table: &mut Table, vm: &VmDetails) {
     }
 
     table.add_field("boot", &vm.boot.join(","));
-    table.add_field("onboot", &vm.onboot.to_string());
-    if !vm.startup.is_empty() {
-        table.add_field("startup", &vm.startup.to_string());
-    }
+    add_startup_rows(table, vm);
     match vm.failover.as_ref().map(|policy| policy.preferred_nodes.join(",")) {
         Some(nodes) if nodes.is_empty() => table.add_field("failover", "true"),
         Some(nodes) => table.add_field("failover", &format!("true, prefers {nodes}")),
         None => {}
     }
     table.add_field("protection", &vm.protection.to_string());
-    table.add_field(
-        "secrets",
-        if vm.store_secrets { "also on the storage" } else { "only on the host" },
-    );
+    let secrets = if vm.store_secrets { "also on the storage" } else { "only on the host" };
+    table.add_field("secrets", secrets);
     table.add_field("template", &vm.template.to_string());
     if let Some(cloud_init) = &vm.cloud_init {
         table.add_field("cloud-init", &format_cloud_init(cloud_init));
     }
 }
 
+fn add_startup_rows(table: &mut Table, vm: &VmDetails) {
+    table.add_field("onboot", &vm.onboot.to_string());
+    if !vm.startup.is_empty() {
+        table.add_field("startup", &vm.startup.to_string());
+    }
+}
+
 fn add_remarks(table: &mut Table, vm: &VmDetails) {
-    for line in
-        vm.notes.iter().flat_map(|notes| notes.lines()).filter(|line| !line.trim().is_empty())
-    {
+    let notes = vm.notes.as_deref().unwrap_or_default();
+    for line in notes.lines().filter(|line| !line.trim().is_empty()) {
         table.add_field("notes", line);
     }
     if !vm.quirks.is_empty() {

@@ -19,14 +19,16 @@ use peerage_api::guests::import::{
 use peerage_api::guests::vms::VmTask;
 use peerage_api::{ApiError, ErrorCode};
 
+use super::adopt::{needs_consent, require_consent};
 use super::job::{JobArgs, VmAction};
 use crate::argument_error::ArgumentError;
 use crate::completion::object_completer;
+use crate::guests::selector::usage_error;
 use crate::images::archives::parse_stored_archive;
 use crate::images::upload::{SourceFile, upload_file};
 use crate::import::read_local_vm;
 use crate::output::confirm::Confirmation;
-use crate::{CliError, CliResult, Client, Console};
+use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Args)]
 pub struct ImportArgs {
@@ -89,8 +91,11 @@ fn parse_mapping(text: &str) -> Result<NetworkMapping, ArgumentError> {
 }
 
 enum Source {
+    /// An archive on a storage.
     Stored(VmSource),
+    /// An archive that this command uploads.
     File(SourceFile),
+    /// A VMID.conf, whose disks are on this host.
     Local(LocalVm),
 }
 
@@ -116,47 +121,27 @@ pub(super) async fn import_vm(
     let import = Import::new(&args, client)?;
     import.check_name_is_no_node().await?;
     let mut source = import.open_source().await?;
+    let client = &import.client;
     if args.job.dry_run {
-        let planned = import.plan(&mut source, console).await?;
-        return args
-            .job
-            .follow_and_report(VmAction::Import, &planned, &import.client, console)
-            .await;
+        let preview = import.plan(&mut source, console).await?;
+        return args.job.follow_and_report(VmAction::Import, &preview, client, console).await;
     }
 
-    let has_consent = args.confirmation.yes
-        || ask_for_consent(&args, &import.plan(&mut source, console).await?, console)?;
+    let mut has_consent = args.confirmation.yes;
+    if !has_consent {
+        let plan = import.plan(&mut source, console).await?.plan;
+        let risk = format!("{} would differ from its original as listed", plan.name);
+        require_consent(&plan, &risk, args.confirmation, console)?;
+        // A user who was not asked has not consented.
+        has_consent = needs_consent(&plan);
+    }
+
     let (accepted, permit) = import.submit(source, Step::Import { has_consent }, console).await?;
     if args.job.detach {
         // The job reads the permit after this process exits, and deletes it.
         std::mem::forget(permit);
     }
-    args.job.follow_and_report(VmAction::Import, &accepted, &import.client, console).await
-}
-
-/// Returns whether the user had to be asked, and has agreed.
-fn ask_for_consent(
-    args: &ImportArgs,
-    planned: &VmTask,
-    console: &mut Console,
-) -> Result<bool, CliError> {
-    let mut differences =
-        planned.plan.differences.iter().filter(|difference| difference.needs_consent).peekable();
-    if differences.peek().is_none() {
-        return Ok(false);
-    }
-    for difference in differences {
-        console.print_info(difference);
-    }
-    args.confirmation.require(
-        &format!("{} would differ from its original as listed", planned.plan.name),
-        console,
-    )?;
-    Ok(true)
-}
-
-fn usage_error(message: impl Display) -> ApiError {
-    ApiError::new(ErrorCode::BadRequest, message.to_string())
+    args.job.follow_and_report(VmAction::Import, &accepted, client, console).await
 }
 
 impl<'a> Import<'a> {

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use super::hardware::{print_hardware, print_warnings};
 use super::ready::{AwaitedVm, ReadyArgs, WaitReport};
-use crate::jobs::{follow_job, print_follow_hint};
-use crate::output::text::to_single_line;
+use crate::guests::accepted_job::print_detached;
+use crate::jobs::follow_job;
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Clone, Copy, Args)]
@@ -115,8 +115,7 @@ impl JobArgs {
         if self.detach {
             // The job's output has these warnings too, but `--detach` does not show that output.
             print_warnings(plan, console);
-            print_follow_hint(task_id, console);
-            return console.print_line(&to_single_line(task_id));
+            return print_detached(accepted, task_id, console);
         }
 
         let result: VmResult = follow_job(task_id, client, console).await?;

@@ -135,9 +135,9 @@ impl ReadyArgs {
             timeout: self.wait_timeout.map_or(default, Span::duration),
         };
 
-        let addressed =
+        let first_address =
             wait.poll(client, async |ssh: &VmSsh| (!ssh.addresses.is_empty()).then_some(()));
-        let (ssh, ()) = console.with_progress("waiting for an address", addressed).await?;
+        let (ssh, ()) = console.with_progress("waiting for an address", first_address).await?;
         console.print_info(format_args!("{} has the address {}", wait.guest, list_addresses(&ssh)));
 
         let (ssh, (address, route)) =
@@ -155,6 +155,7 @@ impl ReadyArgs {
     }
 }
 
+/// The wait for one VM.
 struct Wait<'a> {
     vm: &'a AwaitedVm<'a>,
     /// `NODE/NAME`.

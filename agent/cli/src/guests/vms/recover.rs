@@ -65,9 +65,10 @@ pub(super) async fn recover_vm(
     let guest = with_only_owner(&list, guest);
     let Some((owner, name)) = guest.split_once('/') else {
         let message = "name the VM with its owner, as NODE/NAME: see `peerage guest recover`";
-        return Err(usage_error(message.to_owned()).into());
+        return Err(usage_error(message).into());
     };
 
+    // Some VMs need root's permit, a file that exists until this value is dropped.
     let mut permit = None;
     let uuid = match find_listed(&list, owner, name)? {
         Some(vm) => {
@@ -86,17 +87,15 @@ pub(super) async fn recover_vm(
         },
     };
 
+    let options =
+        TakeoverOptions { name: args.name, skip_missing: args.skip_missing, start: args.start };
     let request = RecoverVm {
         node,
         uuid,
         owner: owner.to_owned(),
         owner_is_off: args.owner_is_off,
         force: args.force,
-        options: TakeoverOptions {
-            name: args.name,
-            skip_missing: args.skip_missing,
-            start: args.start,
-        },
+        options,
         dry_run: args.job.dry_run,
     };
     let accepted = console.with_progress("checking", client.call(&request)).await?;
@@ -198,14 +197,9 @@ fn print_list(list: &RecoverableVms, console: &mut Console) -> CliResult {
     let mut table = Table::new(&["VM", "OWNER", "STORAGE", "UUID", "NEEDS ROOT"]);
     for vm in &list.vms {
         let guest = format!("{}/{}", vm.owner, vm.name);
+        let owner_state = vm.owner_state.as_str();
         let needs_root = if vm.needs_root { "yes" } else { "no" };
-        table.add_row([
-            &*guest,
-            vm.owner_state.as_str(),
-            &vm.storage,
-            vm.uuid.as_str(),
-            needs_root,
-        ]);
+        table.add_row([&*guest, owner_state, &vm.storage, vm.uuid.as_str(), needs_root]);
     }
     console.print_table(&table)?;
     for vm in &list.vms {
@@ -213,28 +207,31 @@ fn print_list(list: &RecoverableVms, console: &mut Console) -> CliResult {
             console.warn(format_args!("{}/{}: {warning}", vm.owner, vm.name));
         }
     }
+    print_next_steps(list, console);
+    Ok(())
+}
+
+/// Says how to recover the listed VMs, which depends on the state of their owners.
+fn print_next_steps(list: &RecoverableVms, console: &mut Console) {
+    let node = &list.node;
     if list.vms.iter().any(|vm| vm.owner == *node) {
         console.print_info(format_args!(
             "for a VM of {node} itself, run `peerage guest recover VM {node} --start`; after a \
              reinstallation, add --owner-is-off to confirm that the former system no longer runs"
         ));
     }
-    let (of_online_owners, of_lost_owners): (Vec<_>, Vec<_>) = list
-        .vms
-        .iter()
-        .filter(|vm| vm.owner != *node)
-        .partition(|vm| vm.owner_state == OwnerState::Online);
-    if !of_online_owners.is_empty() {
+    let of_other_nodes = list.vms.iter().filter(|vm| vm.owner != *node);
+    let owner_states: Vec<OwnerState> = of_other_nodes.map(|vm| vm.owner_state).collect();
+    if owner_states.contains(&OwnerState::Online) {
         console.print_info(
             "an owner that is online has lost only the VM's definition: run `peerage guest recover \
              OWNER/NAME OWNER --start`",
         );
     }
-    if !of_lost_owners.is_empty() {
+    if owner_states.iter().any(|state| *state != OwnerState::Online) {
         console.print_info(format_args!(
             "once its host is powered off, run `peerage guest recover VM {node} --owner-is-off \
              --start`"
         ));
     }
-    Ok(())
 }

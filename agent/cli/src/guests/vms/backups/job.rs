@@ -110,13 +110,11 @@ pub(crate) async fn run_job_command(
         }
         BackupJobCommand::Add(args) => {
             let request = AddBackupJob { job: args.job.clone(), options: args.into_options() };
-            let details = client.call(&request).await?;
-            show_job(details, client, console).await
+            show_job(client.call(&request).await?, client, console).await
         }
         BackupJobCommand::Set(args) => {
             let request = SetBackupJob { job: args.job.clone(), options: args.into_options() };
-            let details = client.call(&request).await?;
-            show_job(details, client, console).await
+            show_job(client.call(&request).await?, client, console).await
         }
         BackupJobCommand::Run { job } => {
             let details = client.call(&RunBackupJob { job }).await?;
@@ -169,8 +167,7 @@ async fn show_jobs(jobs: &[BackupJobDetails], client: &Client, console: &mut Con
         "COMMENT",
     ]);
     for job in jobs {
-        let job_id = &job.job;
-        let vm_count = coverage.vms.iter().filter(|vm| vm.jobs.contains(job_id)).count();
+        let vm_count = coverage.vms.iter().filter(|vm| vm.jobs.contains(&job.job)).count();
         warn_of_problems(job, vm_count, console);
         add_job_row(&mut table, job, vm_count);
     }
@@ -178,9 +175,11 @@ async fn show_jobs(jobs: &[BackupJobDetails], client: &Client, console: &mut Con
 }
 
 fn warn_of_problems(job: &BackupJobDetails, vm_count: usize, console: &mut Console) {
-    let empty = (vm_count == 0)
-        .then_some("it selects no VM of libvirt, and no container that peerage has created");
-    for why in job.problem.as_deref().into_iter().chain(empty) {
+    if let Some(why) = &job.problem {
+        console.warn(format_args!("{}: {why}", job.job));
+    }
+    if vm_count == 0 {
+        let why = "it selects no VM of libvirt, and no container that peerage has created";
         console.warn(format_args!("{}: {why}", job.job));
     }
 }

@@ -6,6 +6,7 @@ pub(crate) mod restore;
 mod selector;
 
 use clap::{Args, Subcommand};
+use peerage_api::ApiError;
 use peerage_api::guests::Guest;
 use peerage_api::guests::backups::{
     BackUpVm, BackupRef, GetBackupCoverage, ListVmBackups, RemoveVmBackup, VerifyVmBackup, VmBackup,
@@ -99,7 +100,7 @@ pub(super) async fn run_backup_command(
     };
     let VmBackupArgs { guests, storage, dry_run, .. } = args;
     if dry_run {
-        return Err(usage_error("--dry-run applies only to making backups".to_owned()).into());
+        return Err(usage_error("--dry-run applies only to making backups").into());
     }
     match command {
         VmBackupCommand::List { vm, storage: list_storage, on } => {
@@ -116,9 +117,17 @@ pub(super) async fn run_backup_command(
             list_backups(&request, client, console).await
         }
         VmBackupCommand::Status => show_status(client, console).await,
-        VmBackupCommand::Verify(args) => verify_backup(args, client, console).await,
+        VmBackupCommand::Verify(args) => {
+            let (node, selected) = args.select(Choice::Newest, client, console).await?;
+            let BackupRef { storage, uuid, backup } = selected.id;
+            args.job.run(&VerifyVmBackup { node, storage, uuid, backup }, client, console).await
+        }
         VmBackupCommand::Remove { args, confirmation } => {
-            remove_backup(args, confirmation, client, console).await
+            let (node, selected) = args.select(Choice::Exact, client, console).await?;
+            let loss = format!("this deletes the backup {}", selected.label());
+            confirmation.require(&loss, console)?;
+            let BackupRef { storage, uuid, backup } = selected.id;
+            args.job.run(&RemoveVmBackup { node, storage, uuid, backup }, client, console).await
         }
     }
 }
@@ -131,7 +140,9 @@ impl VmBackupArgs {
 }
 
 async fn back_up_vms(args: &VmBackupArgs, client: &Client, console: &mut Console) -> CliResult {
-    if let (Some(name), false) = (only_name(&args.guests), args.dry_run) {
+    if !args.dry_run
+        && let Some(name) = only_name(&args.guests)
+    {
         let (node, uuid) = select_vm_at_risk(name, Risk::Harmless, client).await?;
         return args.job.run(&args.to_request(node, uuid), client, console).await;
     }
@@ -152,33 +163,22 @@ async fn back_up_vms(args: &VmBackupArgs, client: &Client, console: &mut Console
     batch.run(JobCost::Heavy, args.job.detach, submit, client, console).await
 }
 
-async fn verify_backup(
-    args: StoredBackupArgs,
-    client: &Client,
-    console: &mut Console,
-) -> CliResult {
-    let nodes = Nodes::from_option(args.on);
-    let (first_node, selected) =
-        select_backup(&args.backup, nodes, Choice::Newest, client, console).await?;
-    let node = selected.stored_on.clone().unwrap_or(first_node);
-    let BackupRef { storage, uuid, backup } = selected.id;
-    args.job.run(&VerifyVmBackup { node, storage, uuid, backup }, client, console).await
-}
-
-async fn remove_backup(
-    args: StoredBackupArgs,
-    confirmation: Confirmation,
-    client: &Client,
-    console: &mut Console,
-) -> CliResult {
-    let nodes = Nodes::from_option(args.on);
-    let (first_node, selected) =
-        select_backup(&args.backup, nodes, Choice::Exact, client, console).await?;
-    let node = selected.stored_on.clone().unwrap_or(first_node);
-    let loss = format!("this deletes the backup {}", selected.label());
-    confirmation.require(&loss, console)?;
-    let BackupRef { storage, uuid, backup } = selected.id;
-    args.job.run(&RemoveVmBackup { node, storage, uuid, backup }, client, console).await
+impl StoredBackupArgs {
+    /// Returns the node that can read the backup, and the backup.
+    async fn select(
+        &self,
+        choice: Choice,
+        client: &Client,
+        console: &mut Console,
+    ) -> Result<(String, VmBackup), ApiError> {
+        let nodes = match &self.on {
+            Some(node) => Nodes::Only(node.clone()),
+            None => Nodes::All(None),
+        };
+        let (first_node, backup) =
+            select_backup(&self.backup, nodes, choice, client, console).await?;
+        Ok((backup.stored_on.clone().unwrap_or(first_node), backup))
+    }
 }
 
 /// If the request names its VM as NODE/NAME, replaces that by its UUID, and begins with
@@ -190,9 +190,7 @@ async fn resolve_existing_vm(request: &mut ListVmBackups, client: &Client) -> Cl
         return Ok(());
     }
     let (node, uuid) = select_vm(guest, client).await?;
-    if request.node.is_none() {
-        request.node = Some(node);
-    }
+    request.node.get_or_insert(node);
     request.vm = Some(uuid.to_string());
     Ok(())
 }

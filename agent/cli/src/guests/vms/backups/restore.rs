@@ -81,15 +81,16 @@ pub(crate) async fn restore_vm(
     }
     let changes_vm = args.in_place || args.disk.is_some();
 
+    // A restore into the original runs on the node that has that VM now.
     let mut selector = args.backup.clone();
     if changes_vm && to.is_none() {
         match find_original(&args.backup, node.as_deref(), client, console).await? {
-            Some((vm, own_selector)) => {
+            Some((vm, selector_with_uuid)) => {
                 node = Some(vm.node_id);
-                selector = own_selector;
+                selector = selector_with_uuid;
             }
             None if args.disk.is_some() => {
-                let error = usage_error("the VM of this backup no longer exists".to_owned());
+                let error = usage_error("the VM of this backup no longer exists");
                 return Err(error.hint("name the VM that gets the disk with --to").into());
             }
             None => {}
@@ -149,8 +150,8 @@ async fn find_original(
         && let Some(vm) = find_existing_vm(name, node, client).await?
     {
         parts[VM_PART] = &vm.key;
-        let own_selector = parts.join("/");
-        return Ok(Some((vm, own_selector)));
+        let selector_with_uuid = parts.join("/");
+        return Ok(Some((vm, selector_with_uuid)));
     }
 
     let nodes = Nodes::All(node.map(str::to_owned));
@@ -165,12 +166,12 @@ fn parse_destination(argument: Option<&str>, on: Option<String>) -> Result<Desti
     let (node, name) = match argument.split_once('/') {
         Some(_) if on.is_some() => {
             let message = "name the node either in NODE/NAME or with --on";
-            return Err(usage_error(message.to_owned()));
+            return Err(usage_error(message));
         }
         Some((node, name)) => (Some(node.to_owned()), name),
         None => (on, argument),
     };
-    let name = name.parse::<VmName>().map_err(|why| usage_error(format!("{why}")))?;
+    let name = name.parse::<VmName>().map_err(usage_error)?;
     Ok(Destination { node, name: Some(name) })
 }
 

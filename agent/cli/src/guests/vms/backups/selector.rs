@@ -19,16 +19,6 @@ pub(super) enum Nodes {
     All(Option<String>),
 }
 
-impl Nodes {
-    /// Converts the option `--on`.
-    pub(super) fn from_option(on: Option<String>) -> Self {
-        match on {
-            Some(node) => Self::Only(node),
-            None => Self::All(None),
-        }
-    }
-}
-
 /// Which backup a name stands for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Choice {
@@ -92,10 +82,9 @@ pub(super) async fn select_backup(
 
     let uuids: BTreeSet<&str> = matches.iter().map(|backup| backup.id.uuid.as_str()).collect();
     if uuids.len() > 1 {
-        let uuids: Vec<&str> = uuids.into_iter().collect();
         let message = format!(
             "several VMs were named {vm}: give the time too, or one of the UUIDs {}",
-            uuids.join(", ")
+            Vec::from_iter(uuids).join(", ")
         );
         return Err(usage_error(message).hint(HINT));
     }
@@ -111,10 +100,7 @@ pub(super) async fn select_backup(
         } else {
             format!("{} has no backup {text}", list.node)
         };
-        let hint = match list.problems.first() {
-            Some(problem) => problem.as_str(),
-            None => HINT,
-        };
+        let hint = list.problems.first().map_or(HINT, String::as_str);
         return Err(ApiError::new(ErrorCode::NotFound, message).hint(hint));
     };
     // A node that has not answered may have a newer backup.
@@ -136,11 +122,12 @@ pub(super) async fn fetch_backups(
     // A user may have the right to a backup without that to list VMs.
     let Ok(Some(vm)) = find_existing_vm(name, None, client).await else { return Ok(list) };
 
-    let own = client.call(&ListVmBackups { vm: Some(vm.key.clone()), ..request.clone() }).await?;
+    let current =
+        client.call(&ListVmBackups { vm: Some(vm.key.clone()), ..request.clone() }).await?;
     list.backups.retain(|backup| backup.id.uuid.as_str() != vm.key);
-    list.backups.extend(own.backups);
+    list.backups.extend(current.backups);
     list.backups.sort_by(|a, b| b.id.backup.cmp(&a.id.backup));
-    for problem in own.problems {
+    for problem in current.problems {
         if !list.problems.contains(&problem) {
             list.problems.push(problem);
         }
@@ -169,20 +156,20 @@ pub(super) async fn find_existing_vm(
 /// Keeps other nodes from making a name ambiguous that the first node knows. They can only add a
 /// newer backup of the same VM.
 fn prefer_first_node(matches: &mut Vec<VmBackup>, choice: Choice) {
-    let Some(own) = matches.iter().find(|backup| backup.stored_on.is_none()) else { return };
-    let uuid = own.id.uuid.clone();
+    let Some(local) = matches.iter().find(|backup| backup.stored_on.is_none()) else { return };
+    let uuid = local.id.uuid.clone();
     matches.retain(|backup| {
         backup.stored_on.is_none() || (choice == Choice::Newest && backup.id.uuid == uuid)
     });
 }
 
-/// Returns a name that selects only this backup among `all`. That is its label, STORAGE/VM/TIME,
+/// Returns a name that selects only this backup in `list`. That is its label, STORAGE/VM/TIME,
 /// unless the VM was renamed or another backup has the same label. Then it is the full ID, which
 /// has the VM's UUID.
-pub(super) fn unique_label(backup: &VmBackup, all: &[VmBackup]) -> String {
+pub(super) fn unique_label(backup: &VmBackup, list: &[VmBackup]) -> String {
     let is_vm_renamed =
-        all.iter().any(|other| other.id.uuid == backup.id.uuid && other.name != backup.name);
-    let is_label_ambiguous = all.iter().any(|other| {
+        list.iter().any(|other| other.id.uuid == backup.id.uuid && other.name != backup.name);
+    let is_label_ambiguous = list.iter().any(|other| {
         other.name == backup.name && other.id != backup.id && other.label() == backup.label()
     });
     if is_vm_renamed || is_label_ambiguous { backup.id.to_string() } else { backup.label() }
