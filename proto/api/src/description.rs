@@ -111,7 +111,7 @@ impl Description {
             privilege: O::PRIVILEGE,
             summary: first_sentence(&text).to_owned(),
             text,
-            fields: request_fields(&request, |name| Outline::of::<O>().param_location(name)),
+            fields: request_fields(&request, Outline::of::<O>()),
             kind: O::Answer::KIND,
             output: schemas.subschema_for::<<O::Answer as Shape>::Output>().to_value(),
             may_be_on_its_way: O::IS_ON_ITS_WAY.is_some(),
@@ -151,29 +151,27 @@ fn request_schema<O: Operation>() -> Value {
 }
 
 /// Extracts the fields from a request schema, sorted by location.
-fn request_fields(request: &Value, location: fn(&str) -> ParamLocation) -> Vec<Field> {
+fn request_fields(request: &Value, outline: Outline) -> Vec<Field> {
     let required = request["required"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let properties = request["properties"].as_object().into_iter().flatten();
-    let mut fields: Vec<Field> = properties
-        .map(|(name, schema)| {
-            let location = location(name);
-            let text = description_text(schema);
-            let mut schema = schema.clone();
-            if let Some(schema) = schema.as_object_mut() {
-                schema.remove("description");
-                if location != ParamLocation::Body {
-                    strip_null(schema);
-                }
-                if location == ParamLocation::Path {
-                    schema.remove("default");
-                    schema.insert("minLength".into(), 1.into());
-                }
+    let mut fields = Vec::new();
+    for (name, schema) in request["properties"].as_object().into_iter().flatten() {
+        let place = outline.param_location(name);
+        let text = description_text(schema);
+        let mut schema = schema.clone();
+        if let Some(schema) = schema.as_object_mut() {
+            schema.remove("description");
+            if place != ParamLocation::Body {
+                strip_null(schema);
             }
-            let is_required =
-                location == ParamLocation::Path || required.iter().any(|field| field == name);
-            Field { name: name.clone(), place: location, is_required, text, schema }
-        })
-        .collect();
+            if place == ParamLocation::Path {
+                schema.remove("default");
+                schema.insert("minLength".into(), 1.into());
+            }
+        }
+        let is_required =
+            place == ParamLocation::Path || required.iter().any(|field| field == name);
+        fields.push(Field { name: name.clone(), place, is_required, text, schema });
+    }
     fields.sort_by_key(|field| field.place);
     fields
 }
@@ -192,9 +190,11 @@ fn strip_null(schema: &mut Map<String, Value>) {
         }
     }
     // An optional field of a named type is `anyOf: [type, null]`. Keep only the type.
-    if let Some(Value::Array(either)) = schema.remove("anyOf") {
-        let some = either.into_iter().find(|either| either["type"] != "null");
-        schema.extend(some.and_then(|some| some.as_object().cloned()).into_iter().flatten());
+    if let Some(Value::Array(choices)) = schema.remove("anyOf")
+        && let Some(Value::Object(named_type)) =
+            choices.into_iter().find(|choice| choice["type"] != "null")
+    {
+        schema.extend(named_type);
     }
 }
 

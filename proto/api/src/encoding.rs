@@ -49,25 +49,13 @@ impl EncodedRequest {
 
         let mut uri = build_url_path(outline, &mut fields, node)?;
         let mut headers = vec![("host", "localhost".to_owned())];
-        for (field, header, quote) in
-            [(IF_MATCH, "if-match", "\""), (LAST_EVENT_ID, "last-event-id", "")]
-        {
-            if let Some(value) = fields.remove(field) {
-                headers.push((header, format!("{quote}{}{quote}", format_parameter(&value))));
-            }
+        if let Some(etag) = fields.remove(IF_MATCH) {
+            headers.push(("if-match", format!("\"{}\"", format_parameter(&etag))));
         }
-        let mut separator = '?';
-        fields.retain(|name, value| {
-            let in_query = outline.param_location(name) == ParamLocation::Query;
-            if in_query {
-                uri.push(separator);
-                separator = '&';
-                uri.push_str(&url_encoded(name, false));
-                uri.push('=');
-                uri.push_str(&url_encoded(&format_parameter(value), false));
-            }
-            !in_query
-        });
+        if let Some(cursor) = fields.remove(LAST_EVENT_ID) {
+            headers.push(("last-event-id", format_parameter(&cursor)));
+        }
+        uri += &build_query(outline, &mut fields);
         let body = if outline.method.has_body() {
             headers.push(("content-type", "application/json".to_owned()));
             Value::Object(fields).to_string()
@@ -100,15 +88,30 @@ fn build_url_path(
             path.push_str(segment);
             continue;
         };
-        let rest = name.strip_prefix('*');
-        let name = rest.unwrap_or(name);
+        let keeps_slashes = name.starts_with('*');
+        let name = name.strip_prefix('*').unwrap_or(name);
         let value = fields.remove(name).map(|value| format_parameter(&value)).unwrap_or_default();
         if value.is_empty() {
             return Err(ApiError::new(ErrorCode::BadRequest, format!("the {name} is empty")));
         }
-        path.push_str(&url_encoded(&value, rest.is_some()));
+        path.push_str(&url_encoded(&value, keeps_slashes));
     }
     Ok(path)
+}
+
+/// Builds the query with its `?`, and removes the query parameters from `fields`.
+fn build_query(outline: Outline, fields: &mut Map<String, Value>) -> String {
+    let mut query = String::new();
+    for (name, value) in fields.iter() {
+        if outline.param_location(name) == ParamLocation::Query {
+            query.push(if query.is_empty() { '?' } else { '&' });
+            query += &url_encoded(name, false);
+            query.push('=');
+            query += &url_encoded(&format_parameter(value), false);
+        }
+    }
+    fields.retain(|name, _| outline.param_location(name) != ParamLocation::Query);
+    query
 }
 
 /// Formats a parameter: a string verbatim, anything else as JSON.

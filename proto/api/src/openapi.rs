@@ -80,12 +80,12 @@ fn flatten_enums(value: &mut Value) {
 /// Merges the fixed strings of the union `keyword`, and moves their descriptions into the schema's.
 fn merge_fixed_strings(schema: &mut Map<String, Value>, keyword: &str) {
     let mut names = Vec::new();
-    let mut others = Vec::new();
+    let mut other_choices = Vec::new();
     let mut text = schema.get("description").and_then(Value::as_str).unwrap_or_default().to_owned();
     text += "\n";
     for choice in schema.get(keyword).and_then(Value::as_array).into_iter().flatten() {
         let Some(strings) = fixed_strings(choice) else {
-            others.push(choice.clone());
+            other_choices.push(choice.clone());
             continue;
         };
         let about = choice["description"].as_str().unwrap_or_default().replace('\n', " ");
@@ -100,13 +100,13 @@ fn merge_fixed_strings(schema: &mut Map<String, Value>, keyword: &str) {
         return;
     }
     schema.insert("description".into(), text.trim().into());
-    if others.is_empty() {
+    if other_choices.is_empty() {
         schema.remove(keyword);
         schema.extend([("type".into(), "string".into()), ("enum".into(), names.into())]);
     } else {
         // An open set, such as the states that a newer version may add, keeps its other choices.
-        others.insert(0, json!({"type": "string", "enum": names}));
-        schema.insert(keyword.into(), others.into());
+        other_choices.insert(0, json!({"type": "string", "enum": names}));
+        schema.insert(keyword.into(), other_choices.into());
     }
 }
 
@@ -178,22 +178,22 @@ fn request_body_object(fields: &[&Field]) -> Value {
 /// Returns an operation's responses, by HTTP status.
 fn operation_responses(description: &Description) -> Map<String, Value> {
     let mut responses = Map::new();
-    let mut done =
+    let mut success =
         json!({"description": "Success.", "content": response_content_object(description)});
     if description.has_stamp {
-        done["headers"] = json!({"ETag": {
+        success["headers"] = json!({"ETag": {
             "description": "The `etag` of the response, in quotes. Pass it as `If-Match`.",
             "schema": {"type": "string"},
         }});
     }
     if description.may_be_on_its_way {
-        let mut accepted = done.clone();
+        let mut accepted = success.clone();
         accepted["description"] = "The change is stored on this node's disk, and is being \
              replicated to the nodes that `wait` requires."
             .into();
         responses.insert("202".into(), accepted);
     }
-    responses.insert("200".into(), done);
+    responses.insert("200".into(), success);
     for code in description.errors() {
         let response = json!({"$ref": format!("#/components/responses/{}", response_name(code))});
         responses.insert(code.http_status().to_string(), response);
@@ -238,14 +238,9 @@ fn error_responses(schemas: &Map<String, Value>) -> Map<String, Value> {
     let mut responses = Map::new();
     for code in ErrorCode::OF_AGENTS {
         let mut texts = Vec::new();
-        for other in ErrorCode::OF_AGENTS {
-            if other.http_status() == code.http_status() {
-                let name_of_code = code_name(other);
-                texts.push(format!(
-                    "`{name_of_code}`: {}",
-                    code_description(&name_of_code, schemas)
-                ));
-            }
+        for sibling in codes_with_status_of(code) {
+            let name_of_code = code_name(sibling);
+            texts.push(format!("`{name_of_code}`: {}", code_description(&name_of_code, schemas)));
         }
         let response = json!({
             "description": texts.join("\n\n"),
@@ -259,8 +254,12 @@ fn error_responses(schemas: &Map<String, Value>) -> Map<String, Value> {
 /// Returns the name under which the OpenAPI response for this code is stored. Codes with the same
 /// HTTP status share one response, named after the first of them.
 fn response_name(code: ErrorCode) -> String {
-    let first = ErrorCode::OF_AGENTS.into_iter().find(|of| of.http_status() == code.http_status());
-    code_name(first.unwrap_or(code))
+    code_name(codes_with_status_of(code).next().unwrap_or(code))
+}
+
+fn codes_with_status_of(code: ErrorCode) -> impl Iterator<Item = ErrorCode> {
+    let status = code.http_status();
+    ErrorCode::OF_AGENTS.into_iter().filter(move |code| code.http_status() == status)
 }
 
 /// Returns the serialized name of an error code.

@@ -32,12 +32,13 @@ impl Cert {
         instances.sort_by(|a, b| (a.state, &a.node).cmp(&(b.state, &b.node)));
         let (state, why) = match instances.first() {
             Some(worst) => (worst.state, worst.why.clone()),
-            None => (
-                CertState::Failing,
-                spec.err()
-                    .map(|error| error.to_string())
-                    .or(Some("none of the certificate's nodes is a member of the cluster".into())),
-            ),
+            None => {
+                let why = match spec {
+                    Err(error) => error.to_string(),
+                    Ok(_) => "none of the certificate's nodes is a member of the cluster".into(),
+                };
+                (CertState::Failing, Some(why))
+            }
         };
 
         let deployments =
@@ -67,21 +68,14 @@ impl CertInstance {
             case.nodes.iter().map(|id| deployment_on_node(case, *id)).collect();
         deployments.sort_by(|a, b| (a.done, &a.node).cmp(&(b.done, &b.node)));
         let is_deployed = deployments.iter().all(|deployment| deployment.done);
-        let fault = deployments
-            .iter()
-            .find_map(|deployment| Some((&deployment.node, deployment.fault.as_ref()?)));
-        let (state, why) = CertState::of_order(case, blocker).unwrap_or_else(|| match fault {
-            Some((node, fault)) => {
-                (CertState::Undeployed, Some(format!("issued, not deployed on {node}: {fault}")))
-            }
-            None if is_deployed => (CertState::Valid, None),
-            None => (CertState::Deploying, None),
-        });
-        let is_renewed = case.source().is_ok() && !case.spec.disable;
-        let is_needed = record.issued.is_none()
-            || is_renewed && case.renewal_reason_and_time().1 <= case.fleet.now_ms;
+        let (state, why) = CertState::of_order(case, blocker)
+            .unwrap_or_else(|| CertState::of_deployments(&deployments));
+
+        let is_renewable = case.source().is_ok() && !case.spec.disable;
+        let needs_order = record.issued.is_none()
+            || (is_renewable && case.renewal_reason_and_time().1 <= case.fleet.now_ms);
         let step = match &record.order {
-            _ if !is_needed => Some(if is_deployed { Step::Deployed } else { Step::Issued }),
+            _ if !needs_order => Some(if is_deployed { Step::Deployed } else { Step::Issued }),
             Some(order) if record.permit.is_some() => Some(order.step.max(Step::Permitted)),
             Some(order) => Some(order.step),
             None => case.next_key().map(|_| Step::Key),
@@ -98,7 +92,7 @@ impl CertInstance {
             holder: attempt.map(|order| roster.name_of(&order.holder)),
             next_ms: blocker
                 .and_then(OrderBlocker::until_ms)
-                .or(is_renewed.then(|| case.attempt_ms())),
+                .or(is_renewable.then(|| case.attempt_ms())),
             has_window: record.window.is_some(),
             failures: case.last_failure().map_or(0, |failure| failure.count),
             findings: record.findings.clone(),
@@ -108,6 +102,20 @@ impl CertInstance {
 }
 
 impl CertState {
+    /// Returns the state of a certificate that needs no order, with a reason.
+    fn of_deployments(deployments: &[Deployment]) -> (Self, Option<String>) {
+        for Deployment { node, fault, .. } in deployments {
+            if let Some(fault) = fault {
+                return (
+                    Self::Undeployed,
+                    Some(format!("issued, not deployed on {node}: {fault}")),
+                );
+            }
+        }
+        let is_deployed = deployments.iter().all(|deployment| deployment.done);
+        (if is_deployed { Self::Valid } else { Self::Deploying }, None)
+    }
+
     /// Returns the state of the pending order or renewal, with a reason. Returns `None` if the
     /// current certificate does not need renewal yet.
     pub fn of_order(
@@ -116,6 +124,7 @@ impl CertState {
     ) -> Option<(Self, Option<String>)> {
         let now_ms = case.fleet.now_ms;
         let (reason, due_ms) = case.renewal_reason_and_time();
+        let stalled_ms = due_ms.max(case.changed_ms()).saturating_add(STALL_TIMEOUT_MS);
         let source = case.source().map_err(|problem| problem.message);
         let (state, why) = match (source, case.last_failure()) {
             _ if case.spec.disable => return Some((Self::Disabled, None)),
@@ -131,15 +140,15 @@ impl CertState {
             },
             _ => match wait_reason(case, blocker) {
                 Some(why) => (Self::Waiting, why),
-                None if now_ms > due_ms.max(case.changed_ms()).saturating_add(STALL_TIMEOUT_MS) => {
-                    (
-                        Self::Waiting,
-                        blocker.map_or(STALLED_MESSAGE.to_owned(), OrderBlocker::to_string),
-                    )
-                }
+                None if now_ms > stalled_ms => (
+                    Self::Waiting,
+                    blocker.map_or(STALLED_MESSAGE.to_owned(), OrderBlocker::to_string),
+                ),
                 None => return Some((Self::Ordering, blocker.map(OrderBlocker::to_string))),
             },
         };
+
+        // The nearer the current certificate is to its end, the more urgent is the state.
         Some(match case.record.issued.as_ref().map(|issued| &issued.leaf) {
             Some(leaf) if leaf.until_ms <= now_ms => {
                 (Self::Expired, Some(format!("it has expired: {why}")))

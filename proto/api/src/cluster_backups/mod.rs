@@ -230,7 +230,13 @@ pub struct RestoredIdentity {
 pub fn check_passphrase_strength(passphrase: &str) -> Result<(), ApiError> {
     match check_password(passphrase, &[]) {
         Ok(()) | Err(PasswordError::Long(_)) => Ok(()),
-        Err(_) => Err(ApiError::new(ErrorCode::BadRequest, "the passphrase is easy to guess, and it protects every secret of the cluster")
-            .hint(format!("use at least {PASSWORD_CHARS_MIN} characters, such as a few words that do not belong together"))),
+        Err(_) => {
+            let message =
+                "the passphrase is easy to guess, and it protects every secret of the cluster";
+            Err(ApiError::new(ErrorCode::BadRequest, message).hint(format!(
+                "use at least {PASSWORD_CHARS_MIN} characters, such as a few words that do not \
+                 belong together"
+            )))
+        }
     }
 }

@@ -61,11 +61,11 @@ impl NodeVms {
     pub fn selection_warnings(&self, before: &Self) -> Vec<String> {
         let mut warnings = Vec::from_iter(self.incomplete_warning());
         // A VM that was created or removed in the meantime is no effect of the operation.
-        let lasting = &self.vms & &before.vms;
+        let common_vms = &self.vms & &before.vms;
         let jobs: BTreeSet<&String> = self.jobs.keys().chain(before.jobs.keys()).collect();
         for job in jobs {
             let [old, new] = [before, self].map(|node| match node.jobs.get(job) {
-                Some(selection) => &selection.vms & &lasting,
+                Some(selection) => &selection.vms & &common_vms,
                 None => BTreeSet::new(),
             });
             if let Some(vms) = join_names(&(&old - &new)) {

@@ -176,11 +176,12 @@ impl FromStr for GuestName {
                 format!("\"{text:.80}\" is not a guest: use NODE/NAME or NODE/ENGINE:NAME");
             ApiError::new(ErrorCode::BadRequest, message)
         })?;
-        let with_engine =
-            name.split_once(':').and_then(|(engine, name)| Some((engine.parse().ok()?, name)));
-        let (engine, name) =
-            with_engine.map_or((None, name), |(engine, name)| (Some(engine), name));
-        Ok(Self { node: node.to_owned(), engine, name: name.to_owned() })
+        if let Some((prefix, name)) = name.split_once(':')
+            && let Ok(engine) = prefix.parse()
+        {
+            return Ok(Self { node: node.to_owned(), engine: Some(engine), name: name.to_owned() });
+        }
+        Ok(Self { node: node.to_owned(), engine: None, name: name.to_owned() })
     }
 }
 
@@ -188,10 +189,12 @@ impl GuestName {
     /// Returns the entries of `guests` that this reference matches. `guests` must be the guests of
     /// the referenced node. Id prefixes are tried only if no name or full id matches.
     pub fn find_matches<'g>(&self, guests: &'g [Guest]) -> Vec<&'g Guest> {
-        let all =
+        let of_engine =
             guests.iter().filter(|guest| self.engine.is_none_or(|engine| engine == guest.engine));
-        let mut named: Vec<_> =
-            all.clone().filter(|guest| guest.name == self.name || guest.id == self.name).collect();
+        let mut named: Vec<_> = of_engine
+            .clone()
+            .filter(|guest| guest.name == self.name || guest.id == self.name)
+            .collect();
         // The name of an engine and a colon can also be the start of a guest's own name.
         if let Some(engine) = self.engine
             && named.is_empty()
@@ -204,7 +207,9 @@ impl GuestName {
         }
         // Some engines use a guest's name as its id. Skip those guests, or `web-db` would match a
         // guest named `web-db2`.
-        all.filter(|guest| guest.id != guest.name && guest.id.starts_with(&self.name)).collect()
+        of_engine
+            .filter(|guest| guest.id != guest.name && guest.id.starts_with(&self.name))
+            .collect()
     }
 }
 

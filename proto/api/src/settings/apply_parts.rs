@@ -56,6 +56,7 @@ fn estimated_bytes(document: &Document) -> usize {
 fn sort_by_references<'d>(documents: &[&'d Document]) -> Vec<&'d Document> {
     let mut unvisited =
         BTreeMap::from_iter(documents.iter().map(|document| (document.path.as_str(), *document)));
+    // A document is pushed a second time, as expanded, below the documents that it refers to.
     let mut stack = Vec::from_iter(documents.iter().rev().map(|document| (*document, false)));
     let mut sorted = Vec::new();
     while let Some((document, is_expanded)) = stack.pop() {

@@ -92,7 +92,7 @@ impl Use {
 impl NodeApplyStatus {
     /// Returns whether every consumer has applied the node's current version.
     pub fn is_in_force(&self) -> bool {
-        self.uses.iter().all(|one| one.why.is_none() && one.stamp == self.stamp)
+        self.uses.iter().all(|consumer| consumer.why.is_none() && consumer.stamp == self.stamp)
     }
 }
 

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{FailoverStatus, FailoverVm, LeaseState, MemoryShortage, WantedState};
 
 impl FailoverStatus {
-    /// Adds one node's report. Of two views of a VM, that of the later record counts, and then that
-    /// of its owner.
+    /// Adds one node's report. If two nodes report a VM, the later lease record wins. For the same
+    /// record, the VM's owner does.
     pub fn merge(&mut self, report: Self) {
         self.nodes.extend(report.nodes);
         for mut vm in report.vms {
@@ -59,9 +59,9 @@ impl FailoverStatus {
         for vm in vms {
             let usable = free_bytes.iter_mut().filter(|(node, _)| vm.candidates.contains(node));
             // A VM without a candidate is reported by itself.
-            let Some(most) = usable.map(|(_, free)| free).max() else { continue };
-            match most.checked_sub(vm.memory.0) {
-                Some(rest) => *most = rest,
+            let Some(most_free) = usable.map(|(_, free)| free).max() else { continue };
+            match most_free.checked_sub(vm.memory.0) {
+                Some(rest) => *most_free = rest,
                 None => unplaced.push(vm.name.clone()),
             }
         }

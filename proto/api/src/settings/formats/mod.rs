@@ -96,19 +96,27 @@ impl DocumentFileFormat {
 
         let mut documents = Vec::new();
         for root in roots {
-            documents.extend(to_documents(root).map_err(|error| {
-                // For a malformed JSON list, serde can name the line.
-                let is_json_list = self == Self::Json && content.trim_start().starts_with('[');
-                let located =
-                    is_json_list.then(|| serde_json::from_str::<Vec<Document>>(&content).err());
-                let error = located.flatten().map_or(error.to_string(), |error| error.to_string());
-                parse_error(name, &error).hint(
-                    "the file must map each document's path to its fields, or be the output of \
-                     `peerage settings export`",
-                )
-            })?);
+            documents.extend(
+                to_documents(root).map_err(|error| self.shape_error(&error, &content, name))?,
+            );
         }
         Ok(documents)
+    }
+
+    /// Returns the error for well-formed `content` that does not consist of documents.
+    fn shape_error(self, error: &FormatError, content: &str, name: &str) -> ApiError {
+        let mut error = parse_error(name, error);
+        // For a malformed JSON list, serde can name the line.
+        if self == Self::Json
+            && content.trim_start().starts_with('[')
+            && let Err(with_line) = serde_json::from_str::<Vec<Document>>(content)
+        {
+            error = parse_error(name, &with_line);
+        }
+        error.hint(
+            "the file must map each document's path to its fields, or be the output of \
+             `peerage settings export`",
+        )
     }
 
     /// Formats documents so that [`read`](Self::read) returns the same paths and fields.
@@ -140,10 +148,10 @@ pub fn parse_toml_fields(path: &str, text: &str) -> Result<Fields, ApiError> {
 /// Parses documents from `text`, detecting the format from its content.
 pub fn parse_detecting_format(text: &str, name: &str) -> Result<Vec<Document>, ApiError> {
     let content = text::without_comments(text);
-    let mut marks = content.chars().filter(|c| !c.is_whitespace());
+    let mut characters = content.chars().filter(|c| !c.is_whitespace());
     // Both JSON and TOML can start with `[`. In JSON it is followed by `{` or `]`, in TOML by a
     // table name.
-    match (marks.next(), marks.next()) {
+    match (characters.next(), characters.next()) {
         (Some('{'), _) | (Some('['), Some('{' | ']')) => DocumentFileFormat::Json.read(text, name),
         (Some('['), _) => DocumentFileFormat::Toml.read(text, name),
         _ => DocumentFileFormat::Yaml
@@ -181,7 +189,7 @@ fn split_list_entry(entry: Node) -> Result<(String, Node), FormatError> {
         other => {
             return Err(FormatError::Structure(format!(
                 "the file's list of settings contains {}, but each entry must \
-             have `path` and `fields`",
+                 have `path` and `fields`",
                 other.describe()
             )));
         }

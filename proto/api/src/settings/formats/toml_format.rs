@@ -31,41 +31,51 @@ pub(super) fn read_in_chunks(text: &str, tokens_max: usize) -> Result<Node, Form
     }
 
     let mut entries = BTreeMap::new();
-    for chunk in
-        split_at_tables(text, tokens_max).ok_or(FormatError::TomlTooLarge { tokens_max })?
-    {
+    let chunks =
+        split_at_tables(text, tokens_max).ok_or(FormatError::TomlTooLarge { tokens_max })?;
+    for chunk in chunks {
         let source = &text[chunk.clone()];
-        let table = DeTable::parse(source).map_err(|error| {
-            // The error's own message quotes the whole line, which may be huge or hold a secret.
-            let at = chunk.start + error.span().map_or(0, |span| span.start);
-            let before = text.get(..at).unwrap_or(text);
-            let line = before.matches('\n').count() + 1;
-            let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
-            FormatError::TomlSyntax { line, column, message: error.message().to_owned() }
-        })?;
+        let table =
+            DeTable::parse(source).map_err(|error| syntax_error(&error, text, chunk.start))?;
         for (key, value) in table.into_inner() {
+            // A key that is in two chunks belongs to a table that was split between them.
             if entries.insert(key.into_inner().into_owned(), to_node(value, source)).is_some() {
                 return Err(FormatError::TomlTooLarge { tokens_max });
             }
         }
     }
-    Ok(Node::Map(entries.into_iter().collect()))
+    Ok(Node::Map(entries))
+}
+
+/// Locates the error of the chunk at `offset` in `text`. The parser's own message quotes the whole
+/// line, which may be huge or hold a secret.
+fn syntax_error(error: &toml::de::Error, text: &str, offset: usize) -> FormatError {
+    let position = offset + error.span().map_or(0, |span| span.start);
+    let before = text.get(..position).unwrap_or(text);
+    let line = before.matches('\n').count() + 1;
+    let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
+    FormatError::TomlSyntax { line, column, message: error.message().to_owned() }
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct TokenPosition {
+    index: usize,
+    byte: usize,
 }
 
 /// Splits a file before table headers, into byte ranges of at most `tokens_max` tokens. Returns
 /// `None` if one table has more.
 fn split_at_tables(text: &str, tokens_max: usize) -> Option<Vec<Range<usize>>> {
     let mut chunks = Vec::new();
-    // Each is the index and the byte offset of a token.
-    let mut chunk_start = (0, 0);
-    let mut table_start = (0, 0);
+    let mut chunk_start = TokenPosition::default();
+    let mut table_start = TokenPosition::default();
     let mut depth = 0_usize;
     let mut is_line_start = true;
     for (index, token) in toml_parser::Source::new(text).lex().enumerate() {
         match token.kind() {
             TokenKind::LeftSquareBracket | TokenKind::LeftCurlyBracket => {
                 if depth == 0 && is_line_start {
-                    table_start = (index, token.span().start());
+                    table_start = TokenPosition { index, byte: token.span().start() };
                 }
                 depth += 1;
             }
@@ -76,23 +86,16 @@ fn split_at_tables(text: &str, tokens_max: usize) -> Option<Vec<Range<usize>>> {
         }
         is_line_start = token.kind() == TokenKind::Newline
             || is_line_start && token.kind() == TokenKind::Whitespace;
-        if index - chunk_start.0 >= tokens_max {
+        if index - chunk_start.index >= tokens_max {
             if table_start == chunk_start {
                 return None;
             }
-            chunks.push(chunk_start.1..table_start.1);
+            chunks.push(chunk_start.byte..table_start.byte);
             chunk_start = table_start;
         }
     }
-    chunks.push(chunk_start.1..text.len());
+    chunks.push(chunk_start.byte..text.len());
     Some(chunks)
-}
-
-fn table_to_node(table: DeTable<'_>, source: &str) -> Node {
-    let entries = table.into_iter();
-    Node::Map(
-        entries.map(|(key, value)| (key.into_inner().into(), to_node(value, source))).collect(),
-    )
 }
 
 fn to_node(value: Spanned<DeValue<'_>>, source: &str) -> Node {
@@ -116,7 +119,12 @@ fn to_node(value: Spanned<DeValue<'_>>, source: &str) -> Node {
         DeValue::Array(items) => {
             Node::List(items.into_iter().map(|item| to_node(item, source)).collect())
         }
-        DeValue::Table(table) => table_to_node(table, source),
+        DeValue::Table(table) => {
+            let entries = table
+                .into_iter()
+                .map(|(key, value)| (key.into_inner().into(), to_node(value, source)));
+            Node::Map(entries.collect())
+        }
     }
 }
 

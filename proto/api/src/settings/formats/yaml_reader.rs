@@ -124,15 +124,7 @@ impl<'t> Reader<'t> {
                 break;
             }
             let is_merge = matches!(event.scalar(), Some(("<<", ScalarStyle::Plain { .. })));
-            let written = event.scalar().map(|(text, _)| text.to_owned());
-            let key = match (written, self.read_node(event, depth + 1)?.into_value(true)) {
-                (Some(key), _) | (None, Value::String(key)) => key,
-                _ => {
-                    return Err(self.error(
-                        "a key is not a string: put a value that begins with { or [ in quotes",
-                    ));
-                }
-            };
+            let key = self.read_key(event, depth + 1)?;
             if map.contains_key(&key) {
                 return Err(self.error(&format!("the key {key:.60?} appears twice in one map")));
             }
@@ -143,6 +135,8 @@ impl<'t> Reader<'t> {
                 value => drop(map.insert(key, value)),
             }
         }
+
+        // The map's own keys take precedence, and then those of the earlier sources.
         for source in merged {
             let Node::Map(source) = source else {
                 return Err(self.error("<< must be followed by a map, or a list of maps"));
@@ -152,6 +146,18 @@ impl<'t> Reader<'t> {
             }
         }
         Ok(Node::Map(map))
+    }
+
+    /// Reads a key. A scalar is taken as it is written, even if it looks like a number.
+    fn read_key(&mut self, event: Event<'t>, depth: usize) -> Result<String, FormatError> {
+        let written = event.scalar().map(|(text, _)| text.to_owned());
+        match (written, self.read_node(event, depth)?.into_value(true)) {
+            (Some(key), _) | (None, Value::String(key)) => Ok(key),
+            _ => {
+                Err(self
+                    .error("a key is not a string: put a value that begins with { or [ in quotes"))
+            }
+        }
     }
 
     /// Counts a copy against the limits, since nested aliases grow exponentially.
@@ -182,14 +188,10 @@ fn resolve_plain(text: &str) -> Node {
         "Null" | "NULL" => Node::literal(text, Some(Value::Null)),
         "true" | "True" | "TRUE" => Node::literal(text, Some(true.into())),
         "false" | "False" | "FALSE" => Node::literal(text, Some(false.into())),
-        _ => {
-            let number = text.parse().ok().map(Value::Number);
-            Node::Value(
-                number
-                    .filter(|number| is_json_spelling(text, number))
-                    .unwrap_or_else(|| text.into()),
-            )
-        }
+        _ => match text.parse().map(Value::Number) {
+            Ok(number) if is_json_spelling(text, &number) => Node::Value(number),
+            _ => Node::Value(text.into()),
+        },
     }
 }
 

@@ -14,10 +14,12 @@ pub(super) fn write(documents: &[Document]) -> String {
     }
     let mut yaml = String::new();
     for Document { path, fields, .. } in documents {
-        yaml += &format!("{}:{}\n", string(path), if fields.is_empty() { " {}" } else { "" });
+        yaml +=
+            &format!("{}:{}\n", format_string(path), if fields.is_empty() { " {}" } else { "" });
         for (field, value) in fields {
-            let text = value.as_str().and_then(block_scalar).unwrap_or_else(|| flow(value));
-            yaml += &format!("  {}: {text}\n", string(field));
+            let text =
+                value.as_str().and_then(block_scalar).unwrap_or_else(|| format_inline(value));
+            yaml += &format!("  {}: {text}\n", format_string(field));
         }
     }
     yaml
@@ -37,13 +39,16 @@ fn block_scalar(text: &str) -> Option<String> {
 }
 
 /// Formats a value on one line.
-fn flow(value: &Value) -> String {
+fn format_inline(value: &Value) -> String {
     match value {
-        Value::String(text) => string(text),
-        Value::Array(items) => format!("[{}]", Vec::from_iter(items.iter().map(flow)).join(", ")),
+        Value::String(text) => format_string(text),
+        Value::Array(items) => {
+            format!("[{}]", Vec::from_iter(items.iter().map(format_inline)).join(", "))
+        }
         Value::Object(map) => {
-            let entries =
-                map.iter().map(|(key, value)| format!("{}: {}", string(key), flow(value)));
+            let entries = map
+                .iter()
+                .map(|(key, value)| format!("{}: {}", format_string(key), format_inline(value)));
             format!("{{{}}}", Vec::from_iter(entries).join(", "))
         }
         other => other.to_string(),
@@ -51,7 +56,7 @@ fn flow(value: &Value) -> String {
 }
 
 /// Formats a string, in quotes unless it is a simple word or path.
-fn string(text: &str) -> String {
+fn format_string(text: &str) -> String {
     if text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/')
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "._-/@".contains(c))
         && !RESERVED.iter().any(|word| word.eq_ignore_ascii_case(text))

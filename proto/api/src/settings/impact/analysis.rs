@@ -37,7 +37,8 @@ pub struct Analysis {
     planned: BTreeSet<String>,
     /// Whether to report all mismatches with the settings, and not only those of a change.
     is_audit: bool,
-    found: BTreeMap<(String, Effect), BTreeSet<String>>,
+    /// The names of the affected VMs or jobs, by the path of a document and its effect.
+    impacts: BTreeMap<(String, Effect), BTreeSet<String>>,
 }
 
 impl Analysis {
@@ -52,16 +53,15 @@ impl Analysis {
         });
         let mut planned = BTreeSet::from_iter(after.keys().cloned());
         planned.retain(|path| after.get(path) != current.get(path));
-        Self { before, after, planned, is_audit, found: BTreeMap::new() }
+        Self { before, after, planned, is_audit, impacts: BTreeMap::new() }
     }
 
     /// Returns whether the change can affect a VM, so that the nodes must be asked. A new network
     /// cannot, but a new storage can have the name of a removed one.
     pub fn needs_vms(&self) -> bool {
-        let is_new_storage =
-            |path: &String| path.starts_with(STORAGES) && !self.before.contains_key(path);
+        let mut storages = self.after.keys().filter(|path| path.starts_with(STORAGES));
         self.is_audit
-            || self.after.keys().any(is_new_storage)
+            || storages.any(|path| !self.before.contains_key(path))
             || self.before.keys().any(|path| !self.changed_fields(path).is_empty())
     }
 
@@ -86,7 +86,7 @@ impl Analysis {
                 effects.extend(self.network_effects(bridge, &old_bridges, &new_bridges));
             }
             for key in effects {
-                self.found.entry(key).or_default().insert(format!("{}/{}", host.name, vm.name));
+                self.impacts.entry(key).or_default().insert(format!("{}/{}", host.name, vm.name));
             }
         }
     }
@@ -95,7 +95,7 @@ impl Analysis {
     pub fn add_unknown_vms(&mut self, host: &Host, names: &[String]) {
         for (path, fields) in &self.before {
             if is_enabled(fields, host) && !self.changed_fields(path).is_empty() {
-                let affected = self.found.entry((path.clone(), Effect::Unknown)).or_default();
+                let affected = self.impacts.entry((path.clone(), Effect::Unknown)).or_default();
                 affected.extend(names.iter().map(|name| format!("{}/{name}", host.name)));
             }
         }
@@ -122,7 +122,7 @@ impl Analysis {
             (true, true) => Effect::JobUnconfirmed,
             (true, false) => return,
         };
-        self.found.entry((path, effect)).or_default().insert(id.to_owned());
+        self.impacts.entry((path, effect)).or_default().insert(id.to_owned());
     }
 
     /// Adds the schedule of the configuration's backups, like [`Self::add_job`].
@@ -140,14 +140,14 @@ impl Analysis {
             None => true,
         };
         if is_suspended && !changed.is_empty() {
-            self.found.insert((path, Effect::ScheduleSuspended), BTreeSet::new());
+            self.impacts.insert((path, Effect::ScheduleSuspended), BTreeSet::new());
         }
     }
 
     /// Returns the effects, by document.
     pub fn finish(self) -> Vec<Impact> {
-        let found = self.found.into_iter();
-        found
+        self.impacts
+            .into_iter()
             .map(|((path, effect), names)| Impact::new(path, effect, Vec::from_iter(names)))
             .collect()
     }
@@ -179,6 +179,7 @@ impl Analysis {
         path.cloned()
     }
 
+    /// Returns what the change of the storage at `path` means for one volume on it.
     fn storage_effects(
         &self,
         path: &str,
