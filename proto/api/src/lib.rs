@@ -17,6 +17,7 @@ pub mod certs;
 pub mod cluster;
 pub mod cluster_backups;
 pub mod description;
+mod deserializers;
 pub mod duplex;
 pub mod encoding;
 pub mod error;
@@ -38,9 +39,11 @@ pub mod target;
 mod vm_warnings;
 pub mod wait;
 
-use std::num::NonZeroU32;
 use std::time::Duration;
 
+use deserializers::{
+    default_true, deserialize_flag, deserialize_parsed, deserialize_positive_count,
+};
 pub use error::{ApiError, ApiResult, AtField, ErrorCause, ErrorCode, Exit};
 pub use operation::{
     FiniteResponse, JsonResponse, Kind, Large, Listed, Method, Operation, Output, Part, Raw,
@@ -54,7 +57,6 @@ pub use peerage_types::time::HumanDuration;
 pub use peerage_types::{redact, text, values};
 pub use recording::{Recording, TaskSpec};
 use schemars::JsonSchema;
-use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize};
 pub use since::Since;
 pub use span::Span;
@@ -86,62 +88,6 @@ pub const BODY_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Maximum length of a socket path, in bytes: Linux allows 108, including the terminating NUL
 /// (unix(7)).
 pub const SOCKET_PATH_BYTES_MAX: usize = 107;
-
-/// Deserializes a flag, which is a JSON boolean in a body and a string in a query.
-fn deserialize_flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
-    struct Flag;
-    impl Visitor<'_> for Flag {
-        type Value = bool;
-
-        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            f.write_str("true or false")
-        }
-
-        fn visit_bool<E: de::Error>(self, flag: bool) -> Result<bool, E> {
-            Ok(flag)
-        }
-
-        fn visit_str<E: de::Error>(self, text: &str) -> Result<bool, E> {
-            match text {
-                // A bare `?full` sets the flag.
-                "true" | "1" | "" => Ok(true),
-                "false" | "0" => Ok(false),
-                _ => Err(E::invalid_value(de::Unexpected::Str(text), &self)),
-            }
-        }
-    }
-    deserializer.deserialize_any(Flag)
-}
-
-/// Deserializes a positive integer, which is a JSON number in a body and a string in a query.
-fn deserialize_positive_count<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<Option<NonZeroU32>, D::Error> {
-    struct Count;
-    impl Visitor<'_> for Count {
-        type Value = Option<NonZeroU32>;
-
-        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            f.write_str("a number of at least 1")
-        }
-
-        fn visit_u64<E: de::Error>(self, count: u64) -> Result<Self::Value, E> {
-            let fits = u32::try_from(count).ok().and_then(NonZeroU32::new);
-            fits.map(Some).ok_or_else(|| E::invalid_value(de::Unexpected::Unsigned(count), &self))
-        }
-
-        fn visit_str<E: de::Error>(self, text: &str) -> Result<Self::Value, E> {
-            let count =
-                text.parse().map_err(|_| E::invalid_value(de::Unexpected::Str(text), &self));
-            count.map(Some)
-        }
-
-        fn visit_unit<E: de::Error>(self) -> Result<Self::Value, E> {
-            Ok(None)
-        }
-    }
-    deserializer.deserialize_any(Count)
-}
 
 /// A name with its id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -4,7 +4,7 @@ use peerage_access_proto::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{JsonResponse, Listed, Method, Operation, Recording, Restricted, Span};
+use crate::{JsonResponse, Listed, Method, Operation, Recording, Restricted, Span, default_true};
 
 /// Lists the grants visible to the caller, default grants first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -98,10 +98,6 @@ pub struct AddGrant {
     /// Whether to deny the role's privileges, overriding all other grants.
     #[serde(default)]
     pub forbid: bool,
-}
-
-fn default_true() -> bool {
-    true
 }
 
 impl Operation for AddGrant {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::target::{Key, Subject};
 use crate::{
-    JsonResponse, Listed, Method, Operation, Recording, Restricted, WithVmWarnings,
+    JsonResponse, Listed, Method, Operation, Recording, Restricted, WithVmWarnings, default_true,
     deserialize_flag,
 };
 
@@ -224,11 +224,6 @@ impl Member {
     pub fn notice(&self, topic: NoticeTopic) -> Option<&SharedNotice> {
         self.notices.get(self.notice_topics.iter().position(|name| name == topic.as_str())?)
     }
-}
-
-/// Returns the default of `accepted`, which the OpenAPI document shows.
-fn default_true() -> bool {
-    true
 }
 
 /// Renames a member.

@@ -10,10 +10,12 @@ pub use peerage_guest::vm::import::{Archive, ArchiveName, SourceVm};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::images::{ImageLocation, ImageStorage, StorageId, deserialize_parsed};
+use super::images::{ImageLocation, ImageStorage, StorageId};
 use super::snapshots::AcceptedJob;
 use crate::duplex::Duplex;
-use crate::{JsonResponse, Listed, Method, Operation, Recording, WRITE_TIMEOUT};
+use crate::{
+    JsonResponse, Listed, Method, Operation, Recording, WRITE_TIMEOUT, deserialize_parsed,
+};
 
 /// Lists the storages that can hold archives, and whose images the caller may see.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -4,8 +4,6 @@
 //! list operations therefore declare a privilege that every user has, and their handlers check the
 //! real ones.
 
-use std::fmt::Display;
-use std::str::FromStr;
 use std::time::Duration;
 
 use peerage_access_proto::{Privilege, Requirement, Resource};
@@ -14,10 +12,13 @@ pub use peerage_guest::vm::{
 };
 use peerage_inventory::Kind;
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize, de};
+use serde::{Deserialize, Serialize};
 
 use crate::duplex::Duplex;
-use crate::{JsonResponse, Listed, Method, Operation, Recording, Restricted, WRITE_TIMEOUT};
+use crate::{
+    JsonResponse, Listed, Method, Operation, Recording, Restricted, WRITE_TIMEOUT,
+    deserialize_parsed,
+};
 
 /// How many bytes of an upload a client sends ahead of the acknowledgements.
 pub const UPLOAD_WINDOW_BYTES: usize = 2 * 1024 * 1024;
@@ -389,12 +390,4 @@ impl Restricted for CatalogImage {
     fn requirement(&self) -> Option<Requirement<'_>> {
         None
     }
-}
-
-/// Deserializes a value in a query, where it is a string.
-pub(crate) fn deserialize_parsed<'de, D: Deserializer<'de>, T: FromStr<Err: Display>>(
-    deserializer: D,
-) -> Result<Option<T>, D::Error> {
-    let text = String::deserialize(deserializer)?;
-    text.parse().map(Some).map_err(de::Error::custom)
 }

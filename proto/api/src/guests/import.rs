@@ -10,10 +10,10 @@ pub use peerage_guest::vm::import::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::images::{StorageId, deserialize_parsed};
+use super::images::StorageId;
 use super::vms::VmTask;
 use crate::duplex::Duplex;
-use crate::{JsonResponse, Method, Operation, Recording};
+use crate::{JsonResponse, Method, Operation, Recording, deserialize_parsed};
 
 /// Maximum number of VMs in one [`RecordPveVms`].
 pub const RECORDED_VMS_MAX: usize = 100;
