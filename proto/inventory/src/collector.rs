@@ -95,12 +95,10 @@ impl GuestCollector {
         if self.sources.len() >= SOURCES_MAX && !self.sources.contains_key(&source) {
             return false;
         }
-        let earlier = self
-            .previous_run_guests
-            .extract_if(.., |(guest, _)| report != Report::Unchanged && guest.source() == source);
-        let (earlier, times): (Vec<Guest>, Vec<u64>) = earlier.unzip();
+
         match report {
             Report::Listed { mut guests, is_slow } => {
+                self.take_previous_run_guests(source);
                 let mut status = healthy;
                 if is_slow {
                     status.health = Health::Slow;
@@ -116,23 +114,33 @@ impl GuestCollector {
                     .insert(source, SourceState { status, guests, confirmed_ms: Some(now_ms) });
             }
             Report::Unchanged => {
-                if let Some(known) = self.sources.get_mut(&source)
-                    && known.status.known_ms.is_none()
+                if let Some(state) = self.sources.get_mut(&source)
+                    && state.status.known_ms.is_none()
+                    && state.confirmed_ms.is_some()
                 {
-                    known.confirmed_ms = known.confirmed_ms.map(|_| now_ms);
+                    state.confirmed_ms = Some(now_ms);
                 }
                 return false;
             }
             Report::Trouble { health, why } => {
-                let (guests, true_ms) = match self.sources.remove(&source) {
-                    Some(previous) => (previous.guests, previous.confirmed_ms),
-                    None => (earlier, times.first().copied()),
+                let previous_run = self.take_previous_run_guests(source);
+                let (guests, confirmed_ms) = match self.sources.remove(&source) {
+                    Some(state) => (state.guests, state.confirmed_ms),
+                    None => previous_run,
                 };
-                let status = SourceStatus { health, why, known_ms: true_ms, ..healthy };
-                self.sources.insert(source, SourceState { status, guests, confirmed_ms: true_ms });
+                let status = SourceStatus { health, why, known_ms: confirmed_ms, ..healthy };
+                self.sources.insert(source, SourceState { status, guests, confirmed_ms });
             }
         }
         true
+    }
+
+    /// Removes an engine's guests of the previous run. Returns them, and when they were confirmed.
+    fn take_previous_run_guests(&mut self, source: Source) -> (Vec<Guest>, Option<u64>) {
+        let entries =
+            self.previous_run_guests.extract_if(.., |(guest, _)| guest.source() == source);
+        let (guests, times): (Vec<Guest>, Vec<u64>) = entries.unzip();
+        (guests, times.first().copied())
     }
 
     /// Records the number of running guests for each engine that cannot be queried. `running`
@@ -160,45 +168,56 @@ impl GuestCollector {
 
     /// Builds the inventory, without the host's own MAC addresses and machine ID.
     pub fn inventory(&self, networks: &BTreeMap<GuestKey, Network>) -> Inventory {
-        let listed = self.sources.values().flat_map(|known| &known.guests);
-        let (bare, others): (Vec<&Guest>, Vec<&Guest>) =
-            listed.partition(|guest| guest.engine == Engine::Qemu);
-        let claimed: BTreeSet<u64> = others.iter().filter_map(|guest| guest.machine).collect();
-        let bare = bare
-            .into_iter()
-            .filter(|guest| guest.machine.is_none_or(|machine| !claimed.contains(&machine)));
-        let keys: BTreeSet<_> = others.iter().map(|guest| (guest.engine, guest.key())).collect();
-        let missing = self.units().filter(|guest| {
-            let has_listed = self
-                .sources
-                .get(&guest.source())
-                .is_some_and(|source| source.confirmed_ms.is_some());
-            has_listed && !keys.contains(&(guest.engine, guest.key()))
-        });
-        // Order rootless containers and unmanaged QEMU processes last, so that they are dropped
-        // first if the inventory is too large. Any local user can create them.
-        let mut all: Vec<&Guest> = others.iter().copied().chain(missing).collect();
-        all.sort_by_key(|guest| guest.user.is_some());
         let mut guests = Vec::new();
         let mut bytes = 0;
-        let mut cut = BTreeSet::new();
-        for guest in all.into_iter().chain(bare).map(|guest| with_network(networks, guest)) {
+        let mut truncated_sources = BTreeSet::new();
+        for guest in self.guests_by_priority() {
+            let guest = with_network(networks, guest);
             bytes += codec::encode(&guest).len();
             if guests.len() < GUESTS_MAX && bytes <= GUESTS_BYTES_MAX {
                 guests.push(guest);
             } else {
-                cut.insert(guest.source());
+                truncated_sources.insert(guest.source());
             }
         }
 
-        let mut sources = Vec::from_iter(self.sources.values().map(|known| known.status.clone()));
-        for status in sources.iter_mut().filter(|status| cut.contains(&status.source)) {
+        let mut sources = Vec::from_iter(self.sources.values().map(|state| state.status.clone()));
+        for status in sources.iter_mut().filter(|status| truncated_sources.contains(&status.source))
+        {
             status.health = Health::Failed;
             status.why = TOO_MANY.to_owned();
         }
         Inventory { guests, sources, ..Inventory::default() }.bounded()
     }
 
+    /// Returns all guests. Rootless containers and unmanaged QEMU processes come last, so that they
+    /// are dropped first if the inventory is too large. Any local user can create them.
+    fn guests_by_priority(&self) -> Vec<&Guest> {
+        let listed = self.sources.values().flat_map(|state| &state.guests);
+        let (mut qemu_processes, mut guests): (Vec<&Guest>, Vec<&Guest>) =
+            listed.partition(|guest| guest.engine == Engine::Qemu);
+
+        // A QEMU process that another engine lists is that engine's guest.
+        let machines: BTreeSet<u64> = guests.iter().filter_map(|guest| guest.machine).collect();
+        qemu_processes.retain(|qemu| qemu.machine.is_none_or(|id| !machines.contains(&id)));
+
+        // A container that its unit has removed is shown as stopped, once its engine has answered.
+        let keys: BTreeSet<_> = guests.iter().map(|guest| (guest.engine, guest.key())).collect();
+        for container in self.units() {
+            if let Some(state) = self.sources.get(&container.source())
+                && state.confirmed_ms.is_some()
+                && !keys.contains(&(container.engine, container.key()))
+            {
+                guests.push(container);
+            }
+        }
+
+        guests.sort_by_key(|guest| guest.user.is_some());
+        guests.extend(qemu_processes);
+        guests
+    }
+
+    /// Replaces the entries of the units whose containers are among an engine's `guests`.
     fn remember_units(&mut self, source: Source, guests: &[Guest]) {
         let units: BTreeSet<&str> = guests.iter().filter_map(Guest::unit).collect();
         let keys: BTreeSet<&str> = guests.iter().map(Guest::key).collect();
@@ -224,8 +243,9 @@ impl GuestCollector {
 
 fn with_network(networks: &BTreeMap<GuestKey, Network>, guest: &Guest) -> Guest {
     let mut guest = guest.clone();
-    let seen = networks.get(&guest.full_key()).filter(|_| !guest.state.is_off());
-    if let Some(Network { addresses, macs }) = seen.cloned() {
+    if !guest.state.is_off()
+        && let Some(Network { addresses, macs }) = networks.get(&guest.full_key()).cloned()
+    {
         guest.addresses.extend(addresses);
         guest.macs.extend(macs);
     }

@@ -49,8 +49,8 @@ impl Guest {
     }
 }
 
-/// Encodes the guests of an inventory as the protocol has them: the UUID and the name of a created
-/// container trade places.
+/// The wire format of a list of guests. In it, a container that peerage has created has its UUID in
+/// the field `name`, and its name in the field `id`.
 pub(super) mod keyed_by_name {
     use std::borrow::Cow;
     use std::mem::swap;

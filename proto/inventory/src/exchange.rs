@@ -132,9 +132,9 @@ impl Detail {
     pub fn bounded(mut self) -> Self {
         self.samples.truncate(SAMPLES_MAX);
         self.history.truncate(HISTORY_MAX);
-        self.history
-            .iter_mut()
-            .for_each(|moment| sanitize_text(&mut moment.message, MESSAGE_BYTES_MAX));
+        for event in &mut self.history {
+            sanitize_text(&mut event.message, MESSAGE_BYTES_MAX);
+        }
         self
     }
 }
@@ -146,9 +146,6 @@ impl GuestRpcRequest {
     }
 
     /// Decodes a request.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(bytes, StreamKind::Guests.frame_bytes_max())
     }
@@ -161,9 +158,6 @@ impl GuestRpcResponse {
     }
 
     /// Decodes a response.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(bytes, StreamKind::Guests.frame_bytes_max())
     }

@@ -279,12 +279,10 @@ impl Guest {
     /// is recreated. Proxmox VE containers use the ID, which is stable there while names are not
     /// unique.
     pub fn key(&self) -> &str {
-        let is_created = self.engine == Engine::Incus && self.is_manageable();
-        if self.kind == Kind::Container && self.engine != Engine::Pve && !is_created {
-            &self.name
-        } else {
-            &self.id
-        }
+        let is_created_by_peerage = self.engine == Engine::Incus && self.is_manageable();
+        let has_stable_id =
+            self.kind == Kind::Vm || self.engine == Engine::Pve || is_created_by_peerage;
+        if has_stable_id { &self.id } else { &self.name }
     }
 
     /// Returns the engine and the [`key`](Self::key).
@@ -341,7 +339,9 @@ impl Guest {
         }
         sanitize_text(&mut self.word, WORD_BYTES_MAX);
         let manager = self.manager.as_mut().map(|manager| &mut manager.name);
-        self.image.iter_mut().chain(manager).for_each(|text| sanitize_text(text, TEXT_BYTES_MAX));
+        for text in self.image.iter_mut().chain(manager) {
+            sanitize_text(text, TEXT_BYTES_MAX);
+        }
         self.since_ms = self.since_ms.filter(|ms| *ms <= TIME_MAX_MS);
         self.macs = self.macs.iter().filter_map(|text| mac(text)).collect();
         self.tags.iter_mut().for_each(|tag| sanitize_text(tag, WORD_BYTES_MAX));
@@ -356,8 +356,7 @@ impl Guest {
 pub(super) fn sanitize_text(text: &mut String, bytes_max: usize) {
     text.retain(|c| !c.is_control());
     if text.len() > bytes_max {
-        let end = (0..=bytes_max).rfind(|at| text.is_char_boundary(*at)).unwrap_or(0);
-        text.truncate(end);
+        text.truncate(text.floor_char_boundary(bytes_max));
         text.shrink_to_fit();
     }
 }

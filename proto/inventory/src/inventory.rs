@@ -1,6 +1,8 @@
 //! The guest inventory of one node: in full, as a summary, as a delta, and signed for its replica
 //! holders.
 
+use std::collections::BTreeSet;
+
 use peerage_cluster::wire::StreamKind;
 use peerage_types::codec;
 use peerage_types::id::{DataCenterId, NodeId};
@@ -103,17 +105,19 @@ impl Inventory {
 
     /// Returns the guest counts.
     pub fn summary(&self) -> Summary {
-        let count =
-            |is: fn(&Guest) -> bool| self.guests.iter().filter(|guest| is(guest)).count() as u32;
         let unwell = self.sources.iter().filter(|status| status.health != Health::Ok);
         Summary {
             digest: self.digest(),
-            vms: count(|guest| guest.kind == Kind::Vm),
-            containers: count(|guest| guest.kind == Kind::Container),
-            running: count(|guest| guest.state == State::Running),
-            crashed: count(|guest| guest.state == State::Crashed),
+            vms: self.count(|guest| guest.kind == Kind::Vm),
+            containers: self.count(|guest| guest.kind == Kind::Container),
+            running: self.count(|guest| guest.state == State::Running),
+            crashed: self.count(|guest| guest.state == State::Crashed),
             unwell_engines: unwell.count() as u32,
         }
+    }
+
+    fn count(&self, matches: fn(&Guest) -> bool) -> u32 {
+        self.guests.iter().filter(|guest| matches(guest)).count() as u32
     }
 
     /// Returns the delta from `before` to this inventory.
@@ -135,18 +139,11 @@ impl Inventory {
     /// [`Self::delta_since`].
     #[must_use]
     pub fn with_delta(&self, Delta { mut changed, gone, rest }: Delta) -> Self {
-        let mut stays = vec![true; self.guests.len()];
-        let changed_at =
-            changed.iter().filter_map(|guest| self.position(guest.engine, guest.key()));
-        for at in gone
-            .iter()
-            .filter_map(|guest| self.position(guest.engine, &guest.key))
-            .chain(changed_at)
-        {
-            stays[at] = false;
-        }
-        let kept = self.guests.iter().zip(stays).filter(|(_, stays)| *stays);
-        changed.extend(kept.map(|(guest, _)| guest.clone()));
+        let removed = gone.iter().filter_map(|guest| self.position(guest.engine, &guest.key));
+        let replaced = changed.iter().filter_map(|guest| self.position(guest.engine, guest.key()));
+        let outdated: BTreeSet<usize> = removed.chain(replaced).collect();
+        let kept = self.guests.iter().enumerate().filter(|(index, _)| !outdated.contains(index));
+        changed.extend(kept.map(|(_, guest)| guest.clone()));
         Self { guests: changed, ..rest.unwrap_or_else(|| self.without_guests()) }.bounded()
     }
 
@@ -243,8 +240,8 @@ impl SignedInventory {
     /// cluster.
     pub fn open(&self, datacenter: DataCenterId) -> Option<Inventory> {
         self.node.verify(Domain::Guests, &self.signed_payload(datacenter), &self.signature).ok()?;
-        let read = codec::decode(&self.bytes, StreamKind::Guests.frame_bytes_max());
-        read.ok().map(Inventory::bounded)
+        let inventory = codec::decode(&self.bytes, StreamKind::Guests.frame_bytes_max());
+        inventory.ok().map(Inventory::bounded)
     }
 
     /// Returns the size of the encoded inventory, in bytes.

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_crdt::{Document, Edit, Field, Path, Replica};
-use peerage_settings::is_tag;
+use peerage_settings::{is_tag, system_record};
 use peerage_types::id::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -123,8 +123,8 @@ impl Labels {
 
     /// Builds the view from the replica.
     pub fn of(replica: &Replica) -> Self {
-        let all = replica.documents(TAGS).chain(replica.documents(MAINTENANCE));
-        Self::default().after(replica, all.map(|(path, _)| path))
+        let documents = replica.documents(TAGS).chain(replica.documents(MAINTENANCE));
+        Self::default().after(replica, documents.map(|(path, _)| path))
     }
 
     /// Returns a copy of the view, updated for the documents at the `changed` paths.
@@ -132,22 +132,25 @@ impl Labels {
     pub fn after<'p>(&self, replica: &Replica, changed: impl Iterator<Item = &'p Path>) -> Self {
         let mut labels = self.clone();
         for path in changed {
-            labels.update_from_document(
-                path,
-                replica.document(path).filter(|document| document.exists()),
-            );
+            let document = replica.document(path).filter(|document| document.exists());
+            if let Some(node) = path.as_str().strip_prefix(MAINTENANCE).and_then(parse_node) {
+                labels.update_maintenance(node, document);
+            } else if let Some((node, guest)) = parse_tags_path(path) {
+                labels.update_tags(node, guest, document);
+            }
         }
         labels
     }
 
     /// Returns the tags of a node.
     pub fn tags_of_node(&self, node: &NodeId) -> &[String] {
-        self.tags.get(node).and_then(|all| all.get(&None)).map_or(&[], Vec::as_slice)
+        self.tags.get(node).and_then(|by_guest| by_guest.get(&None)).map_or(&[], Vec::as_slice)
     }
 
     /// Returns the tags assigned to a guest in peerage. Its engine may report more.
     pub fn tags_of_guest(&self, node: &NodeId, engine: Engine, key: &str) -> &[String] {
-        let tags = self.tags.get(node).and_then(|all| all.get(&Some(guest_hash(engine, key))));
+        let tags =
+            self.tags.get(node).and_then(|by_guest| by_guest.get(&Some(guest_hash(engine, key))));
         tags.map_or(&[], Vec::as_slice)
     }
 
@@ -178,7 +181,7 @@ impl Labels {
         guest: Option<&GuestKey>,
         (add, remove): (&[String], &[String]),
     ) -> Result<Option<(Path, Edit)>, TagError> {
-        let (path, has) = match guest {
+        let (path, current) = match guest {
             Some(GuestKey { engine, key }) => {
                 let path = format!("{TAGS}{node}/{:016x}", guest_hash(*engine, key));
                 (path, self.tags_of_guest(node, *engine, key))
@@ -187,58 +190,58 @@ impl Labels {
         };
         let mut edit = Edit::default();
         for tag in add.iter().chain(remove) {
-            let field = Field::named(tag)
-                .ok()
-                .filter(|_| is_valid_tag(tag))
-                .ok_or_else(|| TagError::Invalid { tag: tag.clone() })?;
-            match (has.contains(tag), remove.contains(tag)) {
-                (false, false) => drop(edit.set.insert(field, json!(true))),
-                (true, true) => drop(edit.unset.insert(field)),
-                _ => {}
+            let field = match Field::named(tag) {
+                Ok(field) if is_valid_tag(tag) => field,
+                _ => return Err(TagError::Invalid { tag: tag.clone() }),
+            };
+            // A tag in both lists is removed.
+            if current.contains(tag) && remove.contains(tag) {
+                edit.unset.insert(field);
+            } else if !current.contains(tag) && !remove.contains(tag) {
+                edit.set.insert(field, json!(true));
             }
         }
-        if has.len() + edit.set.len() - edit.unset.len() > TAGS_MAX {
+        if current.len() + edit.set.len() - edit.unset.len() > TAGS_MAX {
             return Err(TagError::TooMany);
         }
-        Ok((edit != Edit::default()).then(|| (parse_record_path(&path), edit)))
+        Ok((edit != Edit::default()).then(|| (system_record::path(&path), edit)))
     }
 
-    fn update_from_document(&mut self, path: &Path, document: Option<&Document>) -> Option<()> {
-        if let Some(node) = path.as_str().strip_prefix(MAINTENANCE) {
-            let node = node
-                .parse()
-                .ok()
-                .filter(|node| *path == Maintenance::record_path_for_node(node))?;
-            self.maintenances.remove(&node);
-            self.maintenances.insert(node, Maintenance::from_document(document?)?);
-            return Some(());
-        }
-        let rest = path.as_str().strip_prefix(TAGS)?;
-        let (node, guest) =
-            rest.split_once('/').map_or((rest, None), |(node, guest)| (node, Some(guest)));
-        let node = node.parse().ok().filter(|id: &NodeId| id.to_string() == node)?;
-        let guest = match guest {
-            Some(text) => Some(
-                u64::from_str_radix(text, 16)
-                    .ok()
-                    .filter(|number| format!("{number:016x}") == text)?,
-            ),
-            None => None,
+    fn update_maintenance(&mut self, node: NodeId, document: Option<&Document>) {
+        match document.and_then(Maintenance::from_document) {
+            Some(maintenance) => self.maintenances.insert(node, maintenance),
+            None => self.maintenances.remove(&node),
         };
+    }
+
+    fn update_tags(&mut self, node: NodeId, guest: Option<u64>, document: Option<&Document>) {
         let fields = document.into_iter().flat_map(Document::fields);
         let tags = fields.map(|(field, ..)| field.as_str()).filter(|tag| is_valid_tag(tag));
         let tags: Vec<String> = tags.take(2 * TAGS_MAX).map(str::to_owned).collect();
-        let all = self.tags.entry(node).or_default();
+        let by_guest = self.tags.entry(node).or_default();
         if tags.is_empty() {
-            all.remove(&guest)
+            by_guest.remove(&guest);
         } else {
-            all.insert(guest, tags)
-        };
-        if all.is_empty() {
+            by_guest.insert(guest, tags);
+        }
+        if by_guest.is_empty() {
             self.tags.remove(&node);
         }
-        Some(())
     }
+}
+
+/// Parses a node's ID in its canonical spelling only, so that no node has two records.
+fn parse_node(text: &str) -> Option<NodeId> {
+    text.parse().ok().filter(|node: &NodeId| node.to_string() == text)
+}
+
+/// Returns the node of a tag record, and the hash of its guest if it has one.
+fn parse_tags_path(path: &Path) -> Option<(NodeId, Option<u64>)> {
+    let rest = path.as_str().strip_prefix(TAGS)?;
+    let Some((node, guest)) = rest.split_once('/') else { return Some((parse_node(rest)?, None)) };
+    let number = u64::from_str_radix(guest, 16).ok()?;
+    let is_canonical = format!("{number:016x}") == guest;
+    is_canonical.then_some((parse_node(node)?, Some(number)))
 }
 
 impl Maintenance {
@@ -266,24 +269,19 @@ impl Maintenance {
         (by, reason): (&str, &str),
         now_ms: u64,
     ) -> Self {
-        let begun = before.unwrap_or(Self {
-            phase,
-            since_ms: now_ms,
-            by: by.to_owned(),
-            reason: String::new(),
-        });
-        Self {
-            phase,
-            reason: if reason.is_empty() { begun.reason } else { reason.to_owned() },
-            ..begun
+        let fresh = Self { phase, since_ms: now_ms, by: by.to_owned(), reason: String::new() };
+        let mut maintenance = Self { phase, ..before.unwrap_or(fresh) };
+        if !reason.is_empty() {
+            maintenance.reason = reason.to_owned();
         }
+        maintenance
     }
 
     /// Returns the edit that stores this maintenance state for `node`.
     pub fn edit(&self, node: &NodeId) -> (Path, Edit) {
-        let mut kept = self.clone();
-        sanitize_text(&mut kept.reason, REASON_BYTES_MAX);
-        (Self::record_path_for_node(node), set_field_edit(STATE, json!(kept)))
+        let mut sanitized = self.clone();
+        sanitize_text(&mut sanitized.reason, REASON_BYTES_MAX);
+        (Self::record_path_for_node(node), set_field_edit(STATE, json!(sanitized)))
     }
 
     /// Returns the edit that ends the maintenance of `node`.
@@ -292,7 +290,7 @@ impl Maintenance {
     }
 
     pub(super) fn record_path_for_node(node: &NodeId) -> Path {
-        parse_record_path(&format!("{MAINTENANCE}{node}"))
+        system_record::path(&format!("{MAINTENANCE}{node}"))
     }
 
     fn from_document(document: &Document) -> Option<(Self, Vec<DrainedGuest>)> {
@@ -302,7 +300,7 @@ impl Maintenance {
         let stopped =
             document.fields().filter_map(|(_, value, _)| DrainedGuest::deserialize(value).ok());
         let mut stopped: Vec<DrainedGuest> = stopped.collect();
-        stopped.sort_by_key(|one| one.turn);
+        stopped.sort_by_key(|guest| guest.turn);
         Some((maintenance, stopped))
     }
 }
@@ -338,7 +336,7 @@ pub struct TagRules {
 impl TagRules {
     /// Reads the rules from the current settings.
     pub fn of(replica: &Replica, labels: &Labels) -> Self {
-        let options = replica.document(&parse_record_path("options"));
+        let options = replica.document(&system_record::path("options"));
         let access =
             options.and_then(|options| options.value("user-tag-access")).unwrap_or(&Value::Null);
         let mut listed = parse_tags(&access["user-allow-list"]);
@@ -363,7 +361,8 @@ impl TagRules {
 
     /// Returns whether only an administrator may add or remove this tag.
     pub fn is_reserved(&self, tag: &str) -> bool {
-        self.registered.contains(tag) || self.allowed.as_ref().is_some_and(|all| !all.contains(tag))
+        self.registered.contains(tag)
+            || self.allowed.as_ref().is_some_and(|allowed| !allowed.contains(tag))
     }
 }
 
@@ -378,10 +377,6 @@ fn is_valid_tag(tag: &str) -> bool {
 /// Hashes a guest key, which may be long or contain characters that are invalid in a path.
 pub fn guest_hash(engine: Engine, key: &str) -> u64 {
     stable_hash(format!("{engine}:{key}").as_bytes())
-}
-
-fn parse_record_path(path: &str) -> Path {
-    path.parse().expect("ids and hashes in hex are well-formed parts of a path")
 }
 
 pub(super) fn set_field_edit(field: &str, value: Value) -> Edit {

@@ -24,29 +24,29 @@ pub fn hosts(inventories: &[(NodeId, &Inventory)]) -> BTreeMap<NodeId, (NodeId, 
             members.entry(hardware_id).or_default().push(*node);
         }
     }
+
     let mut candidates: BTreeMap<NodeId, Vec<(NodeId, GuestKey)>> = BTreeMap::new();
     for (host, inventory) in inventories {
         for guest in &inventory.guests {
             // Ignore identifiers shared by several members: Docker assigns the same MAC address on
             // every host.
-            let found = hardware_ids(guest.machine, &guest.macs)
-                .filter_map(|hardware_id| members.get(&hardware_id));
-            let member =
-                found.filter(|all| all.len() == 1).map(|all| all[0]).find(|node| node != host);
-            if let Some(member) = member {
+            let owners = hardware_ids(guest.machine, &guest.macs).filter_map(|id| members.get(&id));
+            let mut sole_owners = owners.filter(|nodes| nodes.len() == 1).map(|nodes| nodes[0]);
+            if let Some(member) = sole_owners.find(|node| node != host) {
                 candidates.entry(member).or_default().push((*host, guest.full_key()));
             }
         }
     }
-    let mut placed: BTreeMap<NodeId, (NodeId, GuestKey)> = BTreeMap::new();
+
+    let mut hosts: BTreeMap<NodeId, (NodeId, GuestKey)> = BTreeMap::new();
     for (member, guests) in candidates {
         let Ok([(host, guest)]) = <[_; 1]>::try_from(guests) else { continue };
-        let mut above = std::iter::successors(Some(host), |node| Some(placed.get(node)?.0));
-        if !above.any(|node| node == member) {
-            placed.insert(member, (host, guest));
+        let mut ancestors = std::iter::successors(Some(host), |node| Some(hosts.get(node)?.0));
+        if !ancestors.any(|node| node == member) {
+            hosts.insert(member, (host, guest));
         }
     }
-    placed
+    hosts
 }
 
 fn hardware_ids(machine: Option<u64>, macs: &[String]) -> impl Iterator<Item = HardwareId<'_>> {

@@ -113,13 +113,6 @@ pub struct InventoryPlacement {
     holders: BTreeMap<(NodeId, NodeId), HolderState>,
 }
 
-/// What a replication request carries.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum OfferKind {
-    FullInventory,
-    DigestOnly,
-}
-
 /// The state of the replication of one inventory to one holder.
 #[derive(Debug)]
 struct HolderState {
@@ -178,8 +171,9 @@ impl InventoryPlacement {
                     holder.on_restart(boot, now);
                 }
 
-                if let Some(kind) = holder.poll_offer(now, holding.digest) {
-                    offers.push(Offer { to, holding, is_whole: kind == OfferKind::FullInventory });
+                let is_whole = holder.known_digest != Some(holding.digest);
+                if holder.poll_offer(now, is_whole) {
+                    offers.push(Offer { to, holding, is_whole });
                 }
             }
         }
@@ -239,15 +233,14 @@ impl HolderState {
         self.failures = 0;
     }
 
-    /// Returns the kind of replication request that is due now, if any, and marks it as in flight.
-    fn poll_offer(&mut self, now: Duration, digest: u64) -> Option<OfferKind> {
+    /// Returns whether a replication request is due now, and if so marks it as in flight.
+    fn poll_offer(&mut self, now: Duration, is_whole: bool) -> bool {
         self.due = None;
         if self.is_in_flight {
-            return None;
+            return false;
         }
 
         self.sends.refill(SEND_RATE_LIMIT, now);
-        let is_whole = self.known_digest != Some(digest);
         let due = if is_whole {
             // A full inventory waits for the rate limit, and after a failure also for the backoff.
             let allowed_at = now + self.sends.wait(SEND_RATE_LIMIT);
@@ -257,15 +250,13 @@ impl HolderState {
         };
         if due > now {
             self.due = Some(due);
-            return None;
+            return false;
         }
 
         self.is_in_flight = true;
         if is_whole {
             self.sends.take_with_debt(1);
-            Some(OfferKind::FullInventory)
-        } else {
-            Some(OfferKind::DigestOnly)
         }
+        true
     }
 }

@@ -101,20 +101,13 @@ impl Action {
 
     /// Returns what the action requires for a guest of this engine, kind and state.
     pub fn requirement(self, engine: Engine, kind: Kind, state: State) -> PowerRequirement {
-        match (self, engine, kind) {
-            (Self::Pause | Self::Resume, Engine::Pve, Kind::Container) => {
+        match (self, engine, state) {
+            (Self::Pause | Self::Resume, Engine::Pve, _) if kind == Kind::Container => {
                 PowerRequirement::Impossible(PVE_CONTAINER_PAUSE_REFUSAL)
             }
-            _ => self.need(engine, state),
-        }
-    }
-
-    /// Like [`requirement`](Self::requirement), without the rules that depend on the guest's kind.
-    pub fn need(self, engine: Engine, state: State) -> PowerRequirement {
-        match (self, engine, state) {
             (_, Engine::Qemu, _) => PowerRequirement::Impossible(
                 "this QEMU process is not managed by libvirt or \
-                     another engine, so peerage can only display it",
+                 another engine, so peerage can only display it",
             ),
             (Self::Pause | Self::Resume, Engine::Machined, _) => {
                 PowerRequirement::Impossible("systemd-machined cannot pause a guest")
@@ -219,8 +212,9 @@ impl Action {
         } else if self == Self::Stop && before.is_ha_vm() {
             message += "; if its shutdown took longer than the timeout, Proxmox HA killed it";
         }
-        if let Some(side_effect) =
-            now.filter(|now| !now.is_transient).and_then(|now| self.describe_side_effect(now))
+        if let Some(now) = now
+            && !now.is_transient
+            && let Some(side_effect) = self.describe_side_effect(now)
         {
             message += &format!("; {side_effect}");
         }

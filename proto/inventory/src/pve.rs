@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use peerage_crdt::{Edit, Field, Path, Replica};
+use peerage_settings::system_record;
 use peerage_types::id::NodeId;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -24,7 +25,10 @@ const HOSTED: &str = "hosted";
 
 /// The Proxmox VE guests that each node has hosted, and likewise the libvirt VMs that have migrated.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PveHosts(BTreeMap<NodeId, Arc<HostedGuests>>, VmHosts);
+pub struct PveHosts {
+    by_node: BTreeMap<NodeId, Arc<HostedGuests>>,
+    vms: VmHosts,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct HostedGuests {
@@ -42,60 +46,60 @@ impl PveHosts {
     /// Builds the view from the replica.
     pub fn of(replica: &Replica) -> Self {
         let mut hosts = Self::default();
-        replica
-            .documents(ROOT)
-            .chain(replica.documents(vm_hosts::ROOT))
-            .for_each(|(path, _)| hosts.reload(replica, path));
+        for (path, _) in replica.documents(ROOT).chain(replica.documents(vm_hosts::ROOT)) {
+            hosts.reload(replica, path);
+        }
         hosts
     }
 
     /// Updates the view for a changed document. Paths of other views are ignored.
     pub fn reload(&mut self, replica: &Replica, path: &Path) {
-        self.1.reload(replica, path);
+        self.vms.reload(replica, path);
         let node = path.as_str().strip_prefix(ROOT).and_then(|node| node.parse().ok());
         let Some(node) = node.filter(|node| *path == record_path(node)) else { return };
         let value = replica.document(path).and_then(|document| document.value(HOSTED));
         match value.and_then(|value| HostedGuests::deserialize(value).ok()) {
-            Some(hosted) => self.0.insert(node, hosted.into()),
-            None => self.0.remove(&node),
+            Some(hosted) => self.by_node.insert(node, hosted.into()),
+            None => self.by_node.remove(&node),
         };
     }
 
     /// Returns whether a VMID denotes the same guest on two nodes.
-    pub fn is_same_guest(&self, one: &NodeId, other: &NodeId, vmid: &str) -> bool {
+    fn is_same_guest(&self, one: &NodeId, other: &NodeId, vmid: &str) -> bool {
         let cluster = self.cluster_of(one, vmid);
         cluster.is_some() && cluster == self.cluster_of(other, vmid)
     }
 
     /// Returns whether a key denotes the same guest of this engine on two nodes.
     pub fn has_moved_between(&self, [one, other]: [&NodeId; 2], engine: &str, key: &str) -> bool {
-        match engine == Engine::of_uuid(key).as_str() {
-            true => self.1.with(one, key).is_some_and(|hosts| hosts.contains(other)),
-            false => engine == Engine::Pve.as_str() && self.is_same_guest(one, other, key),
+        if engine == Engine::of_uuid(key).as_str() {
+            return self.vms.with(one, key).is_some_and(|hosts| hosts.contains(other));
         }
+        engine == Engine::Pve.as_str() && self.is_same_guest(one, other, key)
     }
 
     /// Returns the hosts of libvirt VMs.
     pub fn vms(&self) -> &VmHosts {
-        &self.1
+        &self.vms
     }
 
     /// Returns `node`, followed by the other nodes that have hosted this guest of it.
     pub fn hosts_of(&self, node: &NodeId, engine: Engine, key: &str) -> Vec<NodeId> {
         let mut hosts = vec![*node];
         if engine == Engine::Pve {
-            let is_other_host =
-                |other: &&NodeId| *other != node && self.is_same_guest(node, other, key);
-            hosts.extend(self.0.keys().filter(is_other_host));
+            let peers = self.by_node.keys().filter(|peer| *peer != node);
+            hosts.extend(peers.filter(|peer| self.is_same_guest(node, peer, key)));
         } else if engine == Engine::of_uuid(key) {
-            hosts.extend(self.1.with(node, key).into_iter().flatten().filter(|host| *host != node));
+            hosts.extend(
+                self.vms.with(node, key).into_iter().flatten().filter(|host| *host != node),
+            );
         }
         hosts
     }
 
     /// Returns the nodes that have hosted this VMID in a Proxmox VE cluster, given in hexadecimal.
     pub fn hosts_in<'a>(&'a self, cluster: &'a str, vmid: u32) -> impl Iterator<Item = &'a NodeId> {
-        self.0
+        self.by_node
             .iter()
             .filter(move |(_, host)| host.cluster == cluster && host.vmids.contains(&vmid))
             .map(|(node, _)| node)
@@ -106,7 +110,7 @@ impl PveHosts {
     pub fn edit(&self, node: &NodeId, guests: &[Guest]) -> Option<(Path, Edit)> {
         let guests = guests.iter().filter(|guest| guest.engine == Engine::Pve);
         let cluster = format!("{:016x}", guests.clone().find_map(|guest| guest.pve?.cluster)?);
-        let before = self.0.get(node).filter(|before| before.cluster == cluster);
+        let before = self.by_node.get(node).filter(|before| before.cluster == cluster);
         let mut vmids: BTreeSet<u32> = guests.filter_map(|guest| guest.id.parse().ok()).collect();
         if before.is_some_and(|before| before.vmids.is_superset(&vmids)) {
             return None;
@@ -120,12 +124,12 @@ impl PveHosts {
     }
 
     fn cluster_of(&self, node: &NodeId, vmid: &str) -> Option<&str> {
-        let hosted = self.0.get(node)?;
+        let hosted = self.by_node.get(node)?;
         let vmid = vmid.parse().ok()?;
         hosted.vmids.contains(&vmid).then_some(&*hosted.cluster)
     }
 }
 
 fn record_path(node: &NodeId) -> Path {
-    format!("{ROOT}{node}").parse().expect("a node ID is a well-formed part of a path")
+    system_record::path(&format!("{ROOT}{node}"))
 }

@@ -94,7 +94,7 @@ impl RecordKeys {
 }
 
 /// Returns the ID of a key that awaits its confirmation, and the edits that store it. It is a new key
-/// unless the cluster has such a one.
+/// unless the cluster already has an unconfirmed one.
 pub fn propose_key(
     replica: &Replica,
     roster: &Roster,

@@ -19,17 +19,9 @@ fn failing_engine_keeps_its_last_known_guests() {
     let mut collector = GuestCollector::default();
     collector.apply_report(DOCKER, list_report([container("web")]), 1_000);
     assert!(!collector.apply_report(DOCKER, Report::Unchanged, 6_000));
-    collector.apply_report(
-        DOCKER,
-        Report::Trouble { health: Health::Hung, why: "silent".into() },
-        16_000,
-    );
+    collector.apply_report(DOCKER, failure_report(Health::Hung, "silent"), 16_000);
     collector.apply_report(DOCKER, Report::Unchanged, 21_000);
-    collector.apply_report(
-        DOCKER,
-        Report::Trouble { health: Health::Absent, why: "gone".into() },
-        26_000,
-    );
+    collector.apply_report(DOCKER, failure_report(Health::Absent, "gone"), 26_000);
 
     let inventory = collector.inventory(&BTreeMap::new());
 
@@ -45,12 +37,8 @@ fn container_removed_by_unit_stays_listed_across_restart() {
     let manager = Some(Manager::new(ManagerKind::Systemd, "web.service"));
     let of_unit = |name| Guest { manager: manager.clone(), ..container(name) };
     let states = |collector: &GuestCollector| -> Vec<_> {
-        collector
-            .inventory(&BTreeMap::new())
-            .guests
-            .into_iter()
-            .map(|guest| (guest.name, guest.state))
-            .collect()
+        let guests = collector.inventory(&BTreeMap::new()).guests;
+        guests.into_iter().map(|guest| (guest.name, guest.state)).collect()
     };
     let mut collector = GuestCollector::default();
     collector.apply_report(DOCKER, list_report([of_unit("web"), container("job")]), 0);
@@ -66,11 +54,7 @@ fn container_removed_by_unit_stays_listed_across_restart() {
 fn engine_hung_at_startup_uses_previous_guests() {
     let mut collector =
         GuestCollector::new(Vec::new(), inventory_of([container("web")]).last_known(5_000));
-    collector.apply_report(
-        DOCKER,
-        Report::Trouble { health: Health::Hung, why: "silent".into() },
-        9_000,
-    );
+    collector.apply_report(DOCKER, failure_report(Health::Hung, "silent"), 9_000);
     let inventory = collector.inventory(&BTreeMap::new());
     assert_eq!(inventory.last_known(10_000), [(container("web"), 5_000)]);
 }
@@ -80,11 +64,8 @@ fn rootless_containers_cannot_evict_root_guests() {
     let flood = (0..GUESTS_MAX)
         .map(|n| Guest { image: Some("x".repeat(900)), ..container(&format!("{n:x>250}")) });
     let mut collector = GuestCollector::default();
-    collector.apply_report(
-        Source { engine: Engine::Podman, user: Some(1000) },
-        list_report(flood),
-        0,
-    );
+    let rootless = Source { engine: Engine::Podman, user: Some(1000) };
+    collector.apply_report(rootless, list_report(flood), 0);
     collector.apply_report(Engine::Pve.into(), list_report([container("100")]), 0);
 
     let inventory = collector.inventory(&BTreeMap::new());
@@ -93,12 +74,8 @@ fn rootless_containers_cannot_evict_root_guests() {
     assert!(plan(&inventory).unseen.iter().any(|why| why.contains("too many guests")));
     let update = Update::Whole(inventory);
     let loads = Some(vec![Load(Some(u32::MAX), Some(u64::MAX)); GUESTS_MAX]);
-    assert!(
-        GuestRpcResponse::decode(
-            &GuestRpcResponse::Seen { digest: 1, update, sample: 1, loads }.encode()
-        )
-        .is_ok()
-    );
+    let response = GuestRpcResponse::Seen { digest: 1, update, sample: 1, loads };
+    assert!(GuestRpcResponse::decode(&response.encode()).is_ok());
 }
 
 #[test]
@@ -215,12 +192,7 @@ fn nested_member_matches_one_guest_without_cycles() {
         },
         host("d", vec![]),
     ];
-    let placed = hosts(
-        &all.iter()
-            .enumerate()
-            .map(|(at, inventory)| (node(at as u8), inventory))
-            .collect::<Vec<_>>(),
-    );
+    let placed = hosts(&Vec::from_iter((0..).map(node).zip(&all)));
 
     assert_eq!(placed[&node(2)], (node(0), container("vm").full_key()));
     assert!(placed.contains_key(&node(0)) != placed.contains_key(&node(1)), "{placed:?}");
@@ -324,6 +296,10 @@ fn any_inventory() -> impl Strategy<Value = Inventory> {
 
 fn container(name: &str) -> Guest {
     Guest::new(Engine::Docker, name, name, Kind::Container, State::Running, "running")
+}
+
+fn failure_report(health: Health, why: &str) -> Report {
+    Report::Trouble { health, why: why.to_owned() }
 }
 
 fn list_report(guests: impl IntoIterator<Item = Guest>) -> Report {

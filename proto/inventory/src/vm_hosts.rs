@@ -24,7 +24,7 @@ impl VmHosts {
     /// Returns the edit with which `me` records a migration of the VM `uuid` from or to `peer`, or
     /// `None` if both nodes are already recorded.
     pub fn edit(&self, uuid: &str, me: NodeId, peer: NodeId) -> Option<(Path, Edit)> {
-        let mut hosts = self.0.get(uuid).cloned().unwrap_or_default();
+        let mut hosts = self.all(uuid);
         if hosts.contains(&me) && hosts.contains(&peer) {
             return None;
         }
@@ -57,8 +57,7 @@ impl VmHosts {
 
     /// Returns the hosts of a VM, if `node` is one of them.
     pub fn with(&self, node: &NodeId, uuid: &str) -> Option<&BTreeSet<NodeId>> {
-        let hosts = self.0.get(uuid)?;
-        if hosts.contains(node) { Some(hosts) } else { None }
+        self.0.get(uuid).filter(|hosts| hosts.contains(node))
     }
 }
 
@@ -68,11 +67,7 @@ fn read_hosts(replica: &Replica, path: &Path) -> BTreeSet<NodeId> {
     let Some(document) = replica.document(path) else { return hosts };
     for (_, value, _) in document.fields() {
         let Ok(ids) = Vec::<String>::deserialize(value) else { continue };
-        for id in ids {
-            if let Ok(host) = id.parse::<NodeId>() {
-                hosts.insert(host);
-            }
-        }
+        hosts.extend(ids.iter().filter_map(|id| id.parse::<NodeId>().ok()));
     }
     hosts
 }

@@ -36,7 +36,8 @@ pub fn listing_edits(
     let mut unlisted = uuids.clone();
     let mut edits = removal_edits(replica, NODES, |uuid, node| {
         if node == me {
-            return !unlisted.remove(uuid);
+            let is_still_here = unlisted.remove(uuid);
+            return !is_still_here;
         }
         uuids.contains(uuid) && !node.parse::<NodeId>().is_ok_and(|node| is_member(&node))
     });

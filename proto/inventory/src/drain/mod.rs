@@ -70,12 +70,18 @@ pub fn plan(inventory: &Inventory) -> Plan<'_> {
             None => plan.stops.push(guest),
         }
     }
+
     for SourceStatus { source, health, why, running, .. } in &inventory.sources {
-        let may_hide =
-            running.map_or(!matches!(health, Health::Ok | Health::Absent), |running| running > 0);
-        plan.unseen.extend(may_hide.then(|| format!("{source} ({}): {why}", health.as_str())));
+        let may_hide_guests = match running {
+            Some(count) => *count > 0,
+            None => !matches!(health, Health::Ok | Health::Absent),
+        };
+        if may_hide_guests {
+            plan.unseen.push(format!("{source} ({}): {why}", health.as_str()));
+        }
     }
     plan.unseen.dedup();
+
     plan.stops.sort_by_key(|guest| {
         let order = guest.pve.and_then(|pve| pve.order).map_or(u64::MAX, u64::from);
         (Reverse(order), guest.kind == Kind::Vm, Reverse(guest.since_ms))
