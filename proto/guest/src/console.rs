@@ -98,9 +98,6 @@ impl ConsoleKind {
     }
 
     /// Checks that an engine offers this console for a kind of guest.
-    ///
-    /// # Errors
-    /// Why it does not.
     pub fn check_offered(self, engine: Engine, kind: Kind) -> Result<(), UnsupportedError> {
         match (Self::offered_by(engine, kind), self) {
             (offered, _) if offered.contains(&self) => Ok(()),
@@ -168,14 +165,12 @@ impl ConsoleRequest {
     /// # Errors
     /// The first invalid value.
     pub fn validate(&self) -> Result<(), ConsoleRequestError> {
-        if self.command.iter().map(|word| word.len() + 1).sum::<usize>() > COMMAND_BYTES_MAX {
+        let command_bytes: usize = self.command.iter().map(|word| word.len() + 1).sum();
+        let lacks_program =
+            self.command.first().is_some_and(|word| word.is_empty() || word.starts_with('-'));
+        if command_bytes > COMMAND_BYTES_MAX {
             Err(ConsoleRequestError::TooLong)
-        } else if self
-            .command
-            .first()
-            .is_some_and(|program| program.is_empty() || program.starts_with('-'))
-            || self.command.iter().any(|word| word.contains('\0'))
-        {
+        } else if lacks_program || self.command.iter().any(|word| word.contains('\0')) {
             Err(ConsoleRequestError::InvalidCommand)
         } else if self.console != ConsoleKind::Shell && !self.command.is_empty() {
             Err(ConsoleRequestError::UnexpectedCommand)

@@ -17,8 +17,10 @@ pub struct MalformedStreamError;
 /// An incremental decoder. It returns parts of a frame, so no length makes it buffer.
 #[derive(Debug, Default)]
 pub struct Demultiplexer {
-    /// The current frame's channel, and how many of its bytes are still to come.
-    frame: Option<(Channel, usize)>,
+    /// The current frame's channel.
+    channel: Option<Channel>,
+    /// How many bytes of the current frame are still to come.
+    remaining: usize,
 }
 
 impl Demultiplexer {
@@ -30,21 +32,21 @@ impl Demultiplexer {
         &mut self,
         buffer: &mut BytesMut,
     ) -> Result<Option<(Channel, Bytes)>, MalformedStreamError> {
-        while self.frame.is_none() && buffer.len() >= HEADER_BYTES {
-            let channel = match buffer.get_u32_le() {
-                0 | 1 => Channel::Main,
+        while self.remaining == 0 && buffer.len() >= HEADER_BYTES {
+            self.channel = match buffer.get_u32_le() {
+                0 | 1 => Some(Channel::Main),
                 // Stream 3 has the daemon's own errors.
-                2 | 3 => Channel::Stderr,
+                2 | 3 => Some(Channel::Stderr),
                 _ => return Err(MalformedStreamError),
             };
-            self.frame = Some((channel, buffer.get_u32() as usize)).filter(|frame| frame.1 > 0);
+            self.remaining = buffer.get_u32() as usize;
         }
-        let Some((channel, left)) = self.frame.filter(|_| !buffer.is_empty()) else {
+        let length = self.remaining.min(buffer.len());
+        if length == 0 {
             return Ok(None);
-        };
-        let data = buffer.split_to(left.min(buffer.len())).freeze();
-        self.frame = Some((channel, left - data.len())).filter(|frame| frame.1 > 0);
-        Ok(Some((channel, data)))
+        }
+        self.remaining -= length;
+        Ok(self.channel.map(|channel| (channel, buffer.split_to(length).freeze())))
     }
 
     /// Checks the end of the stream, with what is left in the buffer.
@@ -52,7 +54,7 @@ impl Demultiplexer {
     /// # Errors
     /// A frame is incomplete.
     pub fn finish(&self, buffer: &[u8]) -> Result<(), MalformedStreamError> {
-        (self.frame.is_none() && buffer.is_empty()).then_some(()).ok_or(MalformedStreamError)
+        if self.remaining == 0 && buffer.is_empty() { Ok(()) } else { Err(MalformedStreamError) }
     }
 }
 

@@ -22,9 +22,6 @@ pub struct ConsoleDevices {
 
 impl ConsoleDevices {
     /// Parses a domain's XML.
-    ///
-    /// # Errors
-    /// It is not well-formed.
     pub fn parse(xml: &str) -> Result<Self, DomainXmlError> {
         let document = Document::parse(xml)?;
         let domain = document.root_element();
@@ -41,10 +38,7 @@ impl ConsoleDevices {
 
         let vnc_index =
             devices(domain, "graphics").position(|device| device.attribute("type") == Some("vnc"));
-        let vnc = match vnc_index {
-            Some(index) => Ok(index as u32),
-            None => Err(UnsupportedError::NoVnc),
-        };
+        let vnc = vnc_index.map(|index| index as u32).ok_or(UnsupportedError::NoVnc);
 
         let is_container = domain.attribute("type") == Some("lxc");
         Ok(Self { serial, vnc, is_container })

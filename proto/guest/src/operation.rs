@@ -43,9 +43,6 @@ impl From<&Guest> for GuestRef {
 
 impl GuestRef {
     /// Checks that the ID can be part of a URL, a path or a command line.
-    ///
-    /// # Errors
-    /// [`GuestError::InvalidName`].
     pub fn validate(&self) -> Result<(), GuestError> {
         check_argument(&self.id)
     }
@@ -153,11 +150,11 @@ impl GuestOperation {
     pub fn source(&self) -> Source {
         match self {
             Self::Power(order) => order.source,
-            Self::Reset(guest) => guest.source,
             Self::ReadLog(query) => query.source,
-            Self::ListConsoles(guest) | Self::ListAddresses(guest) | Self::ListSnapshots(guest) => {
-                guest.source
-            }
+            Self::Reset(guest)
+            | Self::ListConsoles(guest)
+            | Self::ListAddresses(guest)
+            | Self::ListSnapshots(guest) => guest.source,
             Self::ChangeSnapshots(request) => request.guest.source,
             Self::Migrate(migration) => migration.guest.source,
         }
@@ -211,9 +208,6 @@ impl GuestOperation {
     }
 
     /// Checks the names that become part of a URL, a path or a command line.
-    ///
-    /// # Errors
-    /// [`GuestError::InvalidName`].
     pub fn validate(&self) -> Result<(), GuestError> {
         match self {
             // A domain is addressed by its UUID, and can have any name.
@@ -224,7 +218,6 @@ impl GuestOperation {
                 check_argument(&order.name)?;
                 check_argument(&order.id)
             }
-            Self::Reset(guest) => guest.validate(),
             Self::ReadLog(query) => {
                 // libvirt allows wildcards and a leading dot, and its log is found without a unit.
                 if query.source.engine != Engine::Libvirt || !is_domain_name(&query.name) {
@@ -232,9 +225,10 @@ impl GuestOperation {
                 }
                 check_file_name(&query.id)
             }
-            Self::ListConsoles(guest) | Self::ListAddresses(guest) | Self::ListSnapshots(guest) => {
-                guest.validate()
-            }
+            Self::Reset(guest)
+            | Self::ListConsoles(guest)
+            | Self::ListAddresses(guest)
+            | Self::ListSnapshots(guest) => guest.validate(),
             Self::ChangeSnapshots(request) => {
                 request.guest.validate()?;
                 check_argument(request.change.name())
@@ -242,10 +236,7 @@ impl GuestOperation {
             Self::Migrate(EngineMigration { guest, target, storage, .. }) => {
                 guest.validate()?;
                 check_argument(target)?;
-                if let Some(storage) = storage {
-                    check_argument(storage)?;
-                }
-                Ok(())
+                storage.as_deref().map_or(Ok(()), check_argument)
             }
         }
     }

@@ -44,9 +44,6 @@ pub struct Dependencies {
 }
 
 /// Checks a container's own configuration.
-///
-/// # Errors
-/// How it reaches its host.
 pub fn check_container(container: &Value) -> Result<Dependencies, HostAccess> {
     let config = &container["HostConfig"];
     let mut dependencies = Dependencies::default();

@@ -9,9 +9,6 @@ const UNCONFINED_OPTIONS: [&str; 3] =
     ["raw.", "security.syscalls.intercept.mount.allowed", "security.syscalls.intercept.bpf"];
 
 /// Checks an instance.
-///
-/// # Errors
-/// How it reaches its host.
 pub fn check_instance(instance: &Value) -> Result<(), HostAccess> {
     let config = instance["expanded_config"].as_object().ok_or(HostAccess::Unknown)?;
     for (key, value) in config {

@@ -7,9 +7,6 @@ use serde_json::Value;
 use super::{HostAccess, items, text};
 
 /// Checks a container's `config.json`.
-///
-/// # Errors
-/// How it reaches its host.
 pub fn check_config(config: &Value) -> Result<(), HostAccess> {
     let linux = config.get("linux").ok_or(HostAccess::Unknown)?;
     for name in ["pid", "network", "ipc", "uts", "mount"] {
@@ -17,6 +14,8 @@ pub fn check_config(config: &Value) -> Result<(), HostAccess> {
             return Err(HostAccess::Namespace(name.to_owned()));
         }
     }
+
+    // The access `m` only allows creating a device file, and not using it.
     let mut devices = items(&linux["resources"]["devices"])
         .iter()
         .filter(|rule| rule["allow"] != false && rule["access"] != "m")

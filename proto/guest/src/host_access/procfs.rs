@@ -38,12 +38,10 @@ const NSPAWN_MOUNTS: [&str; 4] = [
 ];
 
 /// Checks that no user of the container is the host's root (`uid_map` in user_namespaces(7)).
-///
-/// # Errors
-/// How it reaches its host.
 pub fn check_uid_map(map: &str) -> Result<(), HostAccess> {
     let first_host_uids =
         map.lines().map(|line| line.split_whitespace().nth(1)?.parse::<u32>().ok());
+    // A malformed line is `None`, which is less than any number.
     match first_host_uids.min().flatten() {
         None => Err(HostAccess::Unknown),
         Some(0) => Err(HostAccess::Privileged),
@@ -103,9 +101,6 @@ fn parse_mounts(table: &str) -> Result<Vec<Mount<'_>>, HostAccess> {
 
 /// Checks that a container has no device, and no part of a host's file system besides its root
 /// directory. The arguments are the contents of their `mountinfo`.
-///
-/// # Errors
-/// How it reaches its host.
 pub fn check_mounts(container: &str, host: &str) -> Result<(), HostAccess> {
     let container = parse_mounts(container)?;
     let host = parse_mounts(host)?;

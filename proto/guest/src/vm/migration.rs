@@ -253,12 +253,8 @@ pub struct MigrationChecks {
 impl MigrationChecks {
     /// Returns the messages of the failed checks, or `None` if the migration is possible.
     pub fn failure(&self) -> Option<String> {
-        let messages: Vec<&str> = self
-            .checks
-            .iter()
-            .filter(|check| check.result == CheckResult::Failed)
-            .map(|check| check.message.as_str())
-            .collect();
+        let failed = self.checks.iter().filter(|check| check.result == CheckResult::Failed);
+        let messages: Vec<&str> = failed.map(|check| check.message.as_str()).collect();
         if messages.is_empty() { None } else { Some(messages.join("; ")) }
     }
 

@@ -220,7 +220,7 @@ impl ImageName {
 
     /// Returns whether it names the root file system of a container.
     pub fn is_rootfs(&self) -> bool {
-        rootfs_extension(&self.0).is_some()
+        has_rootfs_extension(&self.0)
     }
 }
 
@@ -283,13 +283,11 @@ fn is_image_name(text: &str) -> bool {
     text.len() <= IMAGE_NAME_BYTES_MAX
         && is_word(text, "._-+")
         && (["iso", "qcow2", "raw", "img"].contains(&extension.as_str())
-            || rootfs_extension(text).is_some())
+            || has_rootfs_extension(text))
 }
 
-/// Returns the extension of a file name that a container's image can have.
-fn rootfs_extension(name: &str) -> Option<&'static str> {
-    let lower = name.to_ascii_lowercase();
-    ROOTFS_EXTENSIONS.into_iter().find(|extension| lower.ends_with(extension))
+fn has_rootfs_extension(name: &str) -> bool {
+    ends_with_any(&name.to_ascii_lowercase(), &ROOTFS_EXTENSIONS)
 }
 
 fn is_archive_name(text: &str) -> bool {

@@ -35,17 +35,11 @@ impl ByteSize {
     }
 
     /// Parses a size of memory. A number without a unit is in MiB, as in Proxmox VE.
-    ///
-    /// # Errors
-    /// The text is not a size.
     pub fn parse_memory(text: &str) -> Result<Self, ParseSizeError> {
         Self::parse_with_default_unit(text, 'M')
     }
 
     /// Parses the size of a disk. A number without a unit is in GiB, as in Proxmox VE.
-    ///
-    /// # Errors
-    /// The text is not a size.
     pub fn parse_disk(text: &str) -> Result<Self, ParseSizeError> {
         Self::parse_with_default_unit(text, 'G')
     }

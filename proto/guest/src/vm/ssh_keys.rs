@@ -155,14 +155,12 @@ fn skip_options(line: &str) -> Option<&str> {
         rest = if is_flag {
             tail
         } else {
-            let quoted = tail.strip_prefix("=\"")?;
-            let (end, _) =
-                quoted.match_indices('"').find(|(at, _)| !quoted[..*at].ends_with('\\'))?;
+            let (value, after_value) = split_quoted(tail.strip_prefix('=')?)?;
             let is_repeated = SINGLE_OPTIONS.contains(&name.as_str()) && names.contains(&name);
-            if is_repeated || !is_valid_option(&name, &quoted[..end]) {
+            if is_repeated || !is_valid_option(&name, value) {
                 return None;
             }
-            &quoted[end + 1..]
+            after_value
         };
         names.push(name);
         match rest.strip_prefix(',') {
@@ -170,6 +168,13 @@ fn skip_options(line: &str) -> Option<&str> {
             None => return rest.strip_prefix(BLANKS),
         }
     }
+}
+
+/// Splits `"VALUE"REST` at the first quote that no backslash escapes.
+fn split_quoted(text: &str) -> Option<(&str, &str)> {
+    let text = text.strip_prefix('"')?;
+    let (end, _) = text.match_indices('"').find(|(index, _)| !text[..*index].ends_with('\\'))?;
+    Some((&text[..end], &text[end + 1..]))
 }
 
 /// Checks an option with a value, as OpenSSH's `auth-options.c` does.

@@ -1,12 +1,11 @@
 //! Converts the value of a hardware field from and to the text that users enter.
 
-use serde_json::Value;
-
 use crate::vm::hardware::{
     Bus, CacheMode, CardModel, ClockBase, CpuFlags, DisplayModel, FirmwareSize, GenerationId,
     HyperV, PciAddresses, PciControllers, PciLocation, ScsiController, Smbios, SoundModel,
     TpmModel, ValueError, WatchdogAction,
 };
+use crate::vm::import::pve_config::parse_flag;
 use crate::vm::options::{Firmware, OsType};
 use crate::vm::size::ByteSize;
 
@@ -24,11 +23,7 @@ pub(super) fn store<T: FieldValue>(field: &mut Option<T>, text: &str) -> Result<
 
 impl FieldValue for bool {
     fn parse(text: &str) -> Result<Self, ValueError> {
-        match text.to_ascii_lowercase().as_str() {
-            "true" | "yes" | "on" | "1" => Ok(true),
-            "false" | "no" | "off" | "0" => Ok(false),
-            _ => Err(ValueError::Switch(format!("{text:.40}"))),
-        }
+        parse_flag(text).ok_or_else(|| ValueError::Switch(format!("{text:.40}")))
     }
 
     fn format(&self) -> String {
@@ -76,22 +71,4 @@ values_from_text!(u8, u32);
 values_from_text!(Bus, CacheMode, CardModel, PciLocation);
 values_from_text!(ClockBase, DisplayModel, FirmwareSize, ScsiController, SoundModel, TpmModel);
 values_from_text!(CpuFlags, GenerationId, HyperV, PciAddresses, PciControllers, Smbios);
-values_from_text!(WatchdogAction);
-
-/// Implements [`FieldValue`] for enums, with the names that their variants have in JSON.
-macro_rules! values_from_json {
-    ($($name:ty),*) => {$(
-        impl FieldValue for $name {
-            fn parse(text: &str) -> Result<Self, ValueError> {
-                serde_json::from_value(Value::from(text))
-                    .map_err(|_| ValueError::Choice(format!("{text:.40}")))
-            }
-
-            fn format(&self) -> String {
-                serde_json::json!(self).as_str().unwrap_or_default().to_owned()
-            }
-        }
-    )*};
-}
-
-values_from_json!(Firmware, OsType);
+values_from_text!(Firmware, OsType, WatchdogAction);

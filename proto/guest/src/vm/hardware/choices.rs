@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::text::text_from_json;
+use crate::vm::options::{Firmware, OsType};
 
 /// The bus of a disk or a CD drive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -151,15 +152,6 @@ pub enum WatchdogAction {
     Pause,
 }
 
-text_from_json!(
-    Bus,
-    CacheMode,
-    CardModel,
-    ScsiController,
-    FirmwareSize,
-    TpmModel,
-    DisplayModel,
-    SoundModel,
-    ClockBase,
-    WatchdogAction
-);
+text_from_json!(Bus, CacheMode, CardModel, ScsiController);
+text_from_json!(Firmware, FirmwareSize, OsType, TpmModel);
+text_from_json!(ClockBase, DisplayModel, SoundModel, WatchdogAction);

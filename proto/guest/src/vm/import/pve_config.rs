@@ -80,6 +80,7 @@ impl PveConfig {
         Ok(config)
     }
 
+    /// Adds a setting or a line of the notes. Returns `None` if the line is malformed.
     fn add_line(&mut self, line: &str) -> Option<()> {
         if line.is_empty() || line.starts_with("#qmdump#") || line.starts_with("#vzdump#") {
             return Some(());
@@ -98,13 +99,16 @@ impl PveConfig {
             && key
                 .chars()
                 .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_.".contains(c));
-        match value.trim() {
-            _ if !is_key => return None,
-            "" => None,
-            value if key == "cdrom" => {
-                self.settings.insert("ide2".to_owned(), format!("{value},media=cdrom"))
-            }
-            value => self.settings.insert(key.to_owned(), value.to_owned()),
+        if !is_key {
+            return None;
+        }
+        let value = value.trim();
+        if value.is_empty() {
+            return Some(());
+        }
+        match key {
+            "cdrom" => self.settings.insert("ide2".to_owned(), format!("{value},media=cdrom")),
+            _ => self.settings.insert(key.to_owned(), value.to_owned()),
         };
         Some(())
     }
@@ -116,8 +120,8 @@ impl PveConfig {
 
     /// Returns the number and the key of each device such as `net0`, in order.
     pub fn numbered(&self, prefix: &str) -> Vec<(u8, String)> {
-        let all = (0..32).map(|number| (number, format!("{prefix}{number}")));
-        all.filter(|(_, key)| self.settings.contains_key(key)).collect()
+        let keys = (0..32).map(|number| (number, format!("{prefix}{number}")));
+        keys.filter(|(_, key)| self.settings.contains_key(key)).collect()
     }
 
     /// Returns the volume of each disk, of the UEFI variables and of the TPM, by its key.

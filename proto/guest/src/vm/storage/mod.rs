@@ -131,40 +131,32 @@ impl VmStorage {
     pub fn from_fields(id: &str, fields: &Value) -> Self {
         let type_name = text_field(fields, "type").unwrap_or_default();
         let is_share = SHARE_TYPES.contains(&type_name.as_str());
-        let backend = if matches!(type_name.as_str(), "lvm" | "lvmthin") {
-            StorageBackend::Lvm {
+        let backend = match type_name.as_str() {
+            "lvm" | "lvmthin" => StorageBackend::Lvm {
                 group: text_field(fields, "vgname").unwrap_or_default(),
                 pool: text_field(fields, "thinpool"),
+            },
+            "zfspool" => {
+                let block_size = fields["blocksize"].as_str().unwrap_or(DEFAULT_BLOCK_SIZE);
+                StorageBackend::Zfs {
+                    dataset: text_field(fields, "pool").unwrap_or_default(),
+                    is_sparse: fields["sparse"] == true,
+                    block_size: parse_block_size(block_size).map(ByteSize),
+                }
             }
-        } else if type_name == "zfspool" {
-            let block_size = fields["blocksize"].as_str().unwrap_or(DEFAULT_BLOCK_SIZE);
-            StorageBackend::Zfs {
-                dataset: text_field(fields, "pool").unwrap_or_default(),
-                is_sparse: fields["sparse"] == true,
-                block_size: parse_block_size(block_size).map(ByteSize),
-            }
-        } else if type_name == "rbd" {
-            StorageBackend::Rbd(RbdBackend {
+            "rbd" => StorageBackend::Rbd(RbdBackend {
                 pool: text_field(fields, "pool").unwrap_or_else(|| "rbd".to_owned()),
                 data_pool: text_field(fields, "data-pool"),
                 has_namespace: fields["namespace"].is_string(),
                 lease_storage: text_field(fields, "lease-storage"),
-            })
-        } else if is_share || matches!(type_name.as_str(), "dir" | "btrfs") {
-            directory_backend(id, fields, is_share)
-        } else {
-            StorageBackend::Unsupported
+            }),
+            "dir" | "btrfs" => directory_backend(id, fields, is_share),
+            _ if is_share => directory_backend(id, fields, is_share),
+            _ => StorageBackend::Unsupported,
         };
-
-        Self {
-            id: id.to_owned(),
-            type_name,
-            content: Vec::deserialize(&fields["content"]).unwrap_or_default(),
-            is_shared: is_share
-                || matches!(backend, StorageBackend::Rbd(_))
-                || fields["shared"] == true,
-            backend,
-        }
+        let content = Vec::deserialize(&fields["content"]).unwrap_or_default();
+        let is_shared = is_share || type_name == "rbd" || fields["shared"] == true;
+        Self { id: id.to_owned(), type_name, content, is_shared, backend }
     }
 
     /// Returns the ID of the storage with the leases of its VMs, if that is another one.
