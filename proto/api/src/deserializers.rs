@@ -1,6 +1,7 @@
 //! Serde helpers for request fields. The same field can be typed JSON in a body, or text in a query.
 
 use std::fmt::{self, Display};
+use std::marker::PhantomData;
 use std::num::NonZeroU32;
 use std::str::FromStr;
 
@@ -70,6 +71,30 @@ pub(crate) fn deserialize_parsed<'de, D: Deserializer<'de>, T: FromStr<Err: Disp
 ) -> Result<Option<T>, D::Error> {
     let text = String::deserialize(deserializer)?;
     text.parse().map(Some).map_err(de::Error::custom)
+}
+
+/// Deserializes a string or a number, and parses either as text. Errors say what is `expected`.
+pub(crate) fn parse_text_or_number<'de, D: Deserializer<'de>, T: FromStr<Err: Display>>(
+    deserializer: D,
+    expected: &'static str,
+) -> Result<T, D::Error> {
+    struct Parser<T>(&'static str, PhantomData<T>);
+    impl<T: FromStr<Err: Display>> Visitor<'_> for Parser<T> {
+        type Value = T;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str(self.0)
+        }
+
+        fn visit_str<E: de::Error>(self, text: &str) -> Result<T, E> {
+            text.parse().map_err(E::custom)
+        }
+
+        fn visit_u64<E: de::Error>(self, number: u64) -> Result<T, E> {
+            self.visit_str(&number.to_string())
+        }
+    }
+    deserializer.deserialize_any(Parser(expected, PhantomData))
 }
 
 /// Returns the default of a flag that is set unless it is given. The OpenAPI document shows it.

@@ -99,9 +99,6 @@ pub enum ProtocolError {
 
 impl Message {
     /// Decodes a binary message.
-    ///
-    /// # Errors
-    /// [`ProtocolError::Data`].
     pub fn from_binary(bytes: &Bytes) -> Result<Self, ProtocolError> {
         match bytes[..] {
             [0, _, ..] => Ok(Self::Data(Channel::Main, bytes.slice(1..))),
@@ -111,9 +108,6 @@ impl Message {
     }
 
     /// Decodes a text message.
-    ///
-    /// # Errors
-    /// [`ProtocolError::Control`].
     pub fn from_text(text: &str) -> Result<Self, ProtocolError> {
         let control = serde_json::from_str(text);
         control

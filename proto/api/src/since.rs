@@ -41,9 +41,6 @@ pub struct SinceError(String);
 impl Since {
     /// Parses like [`FromStr`], and also returns whether the text is independent of the time zone.
     /// If not, it was read as UTC, and a caller that knows the user's zone should correct it.
-    ///
-    /// # Errors
-    /// [`SinceError`].
     pub fn parse_with_zone(text: &str) -> Result<(Self, bool), SinceError> {
         let text = text.trim();
         if text == EVER {

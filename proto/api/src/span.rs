@@ -6,8 +6,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::de::{self, Deserializer, Visitor};
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::deserializers::parse_text_or_number;
 
 /// Maximum duration: 100,000 days, so that adding one to the current time cannot overflow.
 const SPAN_MAX: Duration = Duration::from_secs(100_000 * 24 * 3600);
@@ -126,23 +127,7 @@ impl Serialize for Span {
 /// Accepts a string or a number of seconds.
 impl<'de> Deserialize<'de> for Span {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Text;
-        impl Visitor<'_> for Text {
-            type Value = Span;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a duration such as \"24h\", or a number of seconds")
-            }
-
-            fn visit_str<E: de::Error>(self, text: &str) -> Result<Span, E> {
-                text.parse().map_err(E::custom)
-            }
-
-            fn visit_u64<E: de::Error>(self, seconds: u64) -> Result<Span, E> {
-                seconds.to_string().parse().map_err(E::custom)
-            }
-        }
-        deserializer.deserialize_any(Text)
+        parse_text_or_number(deserializer, "a duration such as \"24h\", or a number of seconds")
     }
 }
 

@@ -5,8 +5,9 @@ use std::fmt;
 use std::str::FromStr;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::de::{self, Deserializer, Visitor};
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::deserializers::parse_text_or_number;
 
 /// How many nodes must have a write before it returns. This node always counts as one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -75,23 +76,7 @@ impl Serialize for Wait {
 
 impl<'de> Deserialize<'de> for Wait {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Word;
-        impl Visitor<'_> for Word {
-            type Value = Wait;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("\"local\", \"majority\", \"all\" or a number of nodes")
-            }
-
-            fn visit_str<E: de::Error>(self, text: &str) -> Result<Wait, E> {
-                text.parse().map_err(E::custom)
-            }
-
-            fn visit_u64<E: de::Error>(self, nodes: u64) -> Result<Wait, E> {
-                nodes.to_string().parse().map_err(E::custom)
-            }
-        }
-        deserializer.deserialize_any(Word)
+        parse_text_or_number(deserializer, "\"local\", \"majority\", \"all\" or a number of nodes")
     }
 }
 
