@@ -28,7 +28,7 @@ pub(super) fn effective_caller(
     };
     let Ok(caller) = context.who.clone() else { return (context, None) };
     let policy = agent.sign_in().rights().policy();
-    match can_impersonate(&policy, &caller).then(|| impersonated_caller(&policy, id)).flatten() {
+    match impersonated_caller(&policy, &caller, id) {
         Some(user) => (RequestContext { who: Ok(Arc::new(user)), ..context }, Some(caller)),
         // The impersonated user no longer exists, or the caller is no longer an administrator. Stay
         // read-only, so that a page that is still open cannot act with the caller's own privileges.
@@ -50,7 +50,10 @@ fn can_impersonate(policy: &Policy, caller: &Caller) -> bool {
     Privilege::BASE.iter().all(|&privilege| is_allowed_everywhere(policy, caller, privilege))
 }
 
-fn impersonated_caller(policy: &Policy, id: &str) -> Option<Caller> {
+fn impersonated_caller(policy: &Policy, caller: &Caller, id: &str) -> Option<Caller> {
+    if !can_impersonate(policy, caller) {
+        return None;
+    }
     let account = policy.access.account_named(id)?;
     // A dummy session is enough: this caller is used only with the local agent, which does not
     // verify its ticket.

@@ -202,6 +202,10 @@ impl Page {
     }
 }
 
+/// A page of a node or guest: the last segment of its path, its label, its icon, and whether this
+/// user gets it.
+type Tab = (&'static str, &'static str, Icon, bool);
+
 /// An entry of the menu.
 struct Entry {
     url: String,
@@ -260,55 +264,33 @@ impl View {
 
     /// Renders the menu of the node with this ID.
     pub(super) fn render_node_menu(&self, id: &str) -> Markup {
-        let labels = &self.messages().shell;
+        let labels = self.messages();
         let member = self.members().iter().find(|member| member.id == id);
-        let name = member
-            .map(|member| &member.name)
-            .or_else(|| Some(&self.permitted_nodes().iter().find(|member| member.id == id)?.name));
-        let is_current = member.is_none_or(|member| !member.state.is_gone());
+        let outline = self.permitted_nodes().iter().find(|node| node.id == id);
+        let name = member.map(|member| &member.name).or(outline.map(|node| &node.name));
+
+        // A former member has only its records.
+        let is_member = member.is_none_or(|member| !member.state.is_gone());
+        let [shell, audit, updates, logs] = [
+            Privilege::NodeShell,
+            Privilege::NodeAudit,
+            ListUpdates::PRIVILEGE,
+            Privilege::NodeLogs,
+        ]
+        .map(|privilege| is_member && self.is_allowed(privilege.on(Resource::Node(id))));
+        let guests = is_member && self.can_open(Page::Guests);
+        let network = is_member && self.can_open(Page::Network);
         let entries = [
-            ("", labels.summary, Icon::SUMMARY, true),
-            (
-                "guests",
-                self.messages().guests.guests,
-                Icon::GUESTS,
-                is_current && self.can_open(Page::Guests),
-            ),
-            (
-                "shell",
-                self.messages().console.shell,
-                Icon::CONSOLE,
-                is_current && self.is_allowed(Privilege::NodeShell.on(Resource::Node(id))),
-            ),
-            (
-                "disks",
-                self.messages().resources.disks,
-                Icon::STORAGE,
-                is_current && self.is_allowed(Privilege::NodeAudit.on(Resource::Node(id))),
-            ),
-            (
-                "devices",
-                self.messages().passthrough.devices,
-                Icon::HARDWARE,
-                is_current
-                    && self.can_open(Page::Guests)
-                    && self.is_allowed(Privilege::NodeAudit.on(Resource::Node(id))),
-            ),
-            ("network", labels.network, Icon::NETWORK, is_current && self.can_open(Page::Network)),
-            (
-                "updates",
-                self.messages().updates.updates,
-                Icon::UPDATES,
-                is_current && self.is_allowed(ListUpdates::PRIVILEGE.on(Resource::Node(id))),
-            ),
-            ("tasks", self.messages().tasks.tasks, Icon::TASKS, self.can_open(Page::Tasks)),
-            (
-                "logs",
-                self.messages().tasks.logs,
-                Icon::EVENTS,
-                is_current && self.is_allowed(Privilege::NodeLogs.on(Resource::Node(id))),
-            ),
-            ("audit", self.messages().audit.link, Icon::AUDIT, member.is_some()),
+            ("", labels.shell.summary, Icon::SUMMARY, true),
+            ("guests", labels.guests.guests, Icon::GUESTS, guests),
+            ("shell", labels.console.shell, Icon::CONSOLE, shell),
+            ("disks", labels.resources.disks, Icon::STORAGE, audit),
+            ("devices", labels.passthrough.devices, Icon::HARDWARE, guests && audit),
+            ("network", labels.shell.network, Icon::NETWORK, network),
+            ("updates", labels.updates.updates, Icon::UPDATES, updates),
+            ("tasks", labels.tasks.tasks, Icon::TASKS, self.can_open(Page::Tasks)),
+            ("logs", labels.tasks.logs, Icon::EVENTS, logs),
+            ("audit", labels.audit.link, Icon::AUDIT, member.is_some()),
         ];
         let entries = self.object_entries(&format!("/nodes/{id}"), &entries);
         self.render_menu(self.messages().nodes.node, name.map_or("", String::as_str), &[entries])
@@ -320,54 +302,30 @@ impl View {
         self.render_menu(self.messages().guests.guest, &guest.name, &[entries])
     }
 
-    /// Returns the tabs of a guest: the last segment of each one's path, its label, its icon, and
-    /// whether the guest has it for this user.
-    pub(super) fn guest_tabs(
-        &self,
-        guest: &Guest,
-    ) -> [(&'static str, &'static str, Icon, bool); 8] {
-        let labels = &self.messages().shell;
-        let may_see_grants = self.is_allowed(Privilege::AccessAudit.on(guest.resource()));
+    pub(super) fn guest_tabs(&self, guest: &Guest) -> [Tab; 8] {
+        let labels = self.messages();
+        let [console, backup, logs, grants] = [
+            Privilege::GuestConsole,
+            Privilege::GuestBackup,
+            Privilege::GuestLogs,
+            Privilege::AccessAudit,
+        ]
+        .map(|privilege| self.is_allowed(privilege.on(guest.resource())));
+        let snapshots = SNAPSHOT_ENGINES.contains(&guest.engine) && !is_template(guest);
         [
-            ("", labels.summary, Icon::SUMMARY, true),
-            (
-                "console",
-                self.messages().console.console,
-                Icon::CONSOLE,
-                !is_template(guest)
-                    && self.is_allowed(Privilege::GuestConsole.on(guest.resource())),
-            ),
-            ("hardware", self.messages().vms.hardware, Icon::HARDWARE, guest.is_manageable()),
-            (
-                "snapshots",
-                self.messages().vm_backups.snapshots,
-                Icon::COPY,
-                SNAPSHOT_ENGINES.contains(&guest.engine) && !is_template(guest),
-            ),
-            (
-                "backups",
-                self.messages().vm_backups.backups,
-                Icon::BACKUP,
-                guest.is_manageable()
-                    && self.is_allowed(Privilege::GuestBackup.on(guest.resource())),
-            ),
-            (
-                "logs",
-                self.messages().tasks.logs,
-                Icon::EVENTS,
-                self.is_allowed(Privilege::GuestLogs.on(guest.resource())),
-            ),
-            ("tasks", self.messages().tasks.tasks, Icon::TASKS, self.can_open(Page::Tasks)),
-            ("permissions", labels.permissions, Icon::PERMISSIONS, may_see_grants),
+            ("", labels.shell.summary, Icon::SUMMARY, true),
+            ("console", labels.console.console, Icon::CONSOLE, console && !is_template(guest)),
+            ("hardware", labels.vms.hardware, Icon::HARDWARE, guest.is_manageable()),
+            ("snapshots", labels.vm_backups.snapshots, Icon::COPY, snapshots),
+            ("backups", labels.vm_backups.backups, Icon::BACKUP, backup && guest.is_manageable()),
+            ("logs", labels.tasks.logs, Icon::EVENTS, logs),
+            ("tasks", labels.tasks.tasks, Icon::TASKS, self.can_open(Page::Tasks)),
+            ("permissions", labels.shell.permissions, Icon::PERMISSIONS, grants),
         ]
     }
 
     /// Returns the entries below `base` that are shown. The first is current unless another is.
-    fn object_entries(
-        &self,
-        base: &str,
-        entries: &[(&str, &'static str, Icon, bool)],
-    ) -> Vec<Entry> {
+    fn object_entries(&self, base: &str, entries: &[Tab]) -> Vec<Entry> {
         let path = self.current_path();
         let mut segment = path.split('/').nth(base.split('/').count()).unwrap_or_default();
         // The forms that restore a VM's backup have their paths below those of all backups.
@@ -388,11 +346,8 @@ impl View {
 
     fn count_alerts(&self, page: Page) -> usize {
         let failures = self.notice_messages(NoticeTopic::Consumers);
-        let local = self
-            .status()
-            .into_iter()
-            .flat_map(|status| &status.notices)
-            .map(|notice| &notice.message);
+        let local = self.status().into_iter().flat_map(|status| &status.notices);
+        let local = local.map(|notice| &notice.message);
         let paths = failures.chain(local).flat_map(|message| paths_in(message));
         match page {
             Page::Cluster => self

@@ -121,16 +121,12 @@ impl View {
         let sentence = match self.language {
             _ if english.is_empty() => String::new(),
             Language::Chinese if !translation.text.is_ascii() => {
-                format!("{}。", translation.text.trim_end_matches(['。', '.']))
+                let text = translation.text.trim_end_matches(['。', '.']);
+                if text.ends_with('？') { text.to_owned() } else { format!("{text}。") }
             }
             _ => to_sentence(&translation.text),
         };
-        let sentence = if sentence.ends_with("？。") {
-            &sentence[..sentence.len() - '。'.len_utf8()]
-        } else {
-            &sentence
-        };
-        self.render_translation(sentence, &to_sentence(english), translation.has_english)
+        self.render_translation(&sentence, &to_sentence(english), translation.has_english)
     }
 
     /// Renders text in which backticks mark code, with RFC 3339 times in the browser's zone.
@@ -140,24 +136,17 @@ impl View {
                 @if index % 2 == 0 { (self.render_with_times(part)) } @else { (self.render_code(part, original)) }
             }
         };
-        match has_english {
-            true => {
-                html! { span lang=[(text == original).then_some("en")] data-untranslated { (rendered) } }
-            }
-            false => rendered,
+        if !has_english {
+            return rendered;
         }
+        html! { span lang=[(text == original).then_some("en")] data-untranslated { (rendered) } }
     }
 
     /// Renders the message of an event, with labels in place of the names of changed fields.
     pub(super) fn render_event_text(&self, event: &Event) -> Markup {
         let section = event.data["path"].as_str().and_then(Section::of);
-        let names = Vec::from_iter(
-            event.data["fields"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .filter_map(|field| field.as_str()),
-        );
+        let fields = event.data["fields"].as_array().into_iter().flatten();
+        let names = Vec::from_iter(fields.filter_map(|field| field.as_str()));
         let Some(section) = section.filter(|_| !names.is_empty()) else {
             return self.render_phrase(&event.message);
         };
@@ -165,11 +154,8 @@ impl View {
             section.field_label(None, name).map_or(*name, |label| self.language.pick(label))
         });
         let labels = Vec::from_iter(labels).join(self.messages().forms.separator);
-        self.render_phrase(&event.message.replacen(
-            &format!(": {} ", names.join(", ")),
-            &format!(": {labels} "),
-            1,
-        ))
+        let listed_names = format!(": {} ", names.join(", "));
+        self.render_phrase(&event.message.replacen(&listed_names, &format!(": {labels} "), 1))
     }
 
     /// Renders an API error and its hint.

@@ -1,7 +1,5 @@
 //! The API reference page: each operation with its description, its fields and an example.
 
-use std::fmt::Write;
-
 use axum::extract::Request;
 use axum::http::header::HOST;
 use axum::response::Response;
@@ -116,23 +114,21 @@ fn example_curl_command(operation: &Description, host: &str) -> String {
         }
     }
     let mut command = String::from("curl -H \"Authorization: Bearer $TOKEN\"");
-    if operation.kind == Kind::Streamed {
-        command.push_str(" -N");
-    }
-    if operation.kind == Kind::Raw {
-        command.push_str(" -o FILE");
+    match operation.kind {
+        Kind::Streamed => command += " -N",
+        Kind::Raw => command += " -o FILE",
+        _ => {}
     }
     if !operation.method.is_read_only() {
-        let _ = write!(command, " -X {}", operation.method.name());
+        command += &format!(" -X {}", operation.method.name());
     }
     if !body.is_empty() {
-        let _ = write!(command, " --json '{}'", Value::Object(body));
+        command += &format!(" --json '{}'", Value::Object(body));
     }
     match query.is_empty() {
-        true => _ = write!(command, " https://{host}{path}"),
-        false => _ = write!(command, " 'https://{host}{path}?{}'", query.join("&")),
+        true => format!("{command} https://{host}{path}"),
+        false => format!("{command} 'https://{host}{path}?{}'", query.join("&")),
     }
-    command
 }
 
 #[cfg(test)]

@@ -2,11 +2,11 @@
 //! fields.
 
 use axum::http::StatusCode;
-use axum::response::{Html, IntoResponse, Response};
+use axum::response::{Html, IntoResponse, Redirect, Response};
 use maud::{DOCTYPE, Markup, html};
 use peerage_access_proto::Requirement;
-use peerage_api::ApiError;
 use peerage_api::guests::Phase;
+use peerage_api::{ApiError, ErrorCode};
 use peerage_guide::TOPICS;
 use peerage_types::notice::NoticeTopic;
 
@@ -24,6 +24,17 @@ pub(crate) const VM_HEALTH_PATH: &str = "/guests/health";
 
 /// Maximum number of nodes listed in the maintenance banner.
 const BANNER_NODES_MAX: usize = 8;
+
+/// Unwraps an `ApiResult`, or returns the error's page from the calling function, as `?` would.
+macro_rules! try_page {
+    ($view:expr, $result:expr) => {
+        match $result {
+            Ok(value) => value,
+            Err(error) => return $view.render_error_page(&error),
+        }
+    };
+}
+pub(crate) use try_page;
 
 /// The width of a page without a sidebar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,11 +65,10 @@ impl View {
     /// Returns whether the page updates live. A response to a form does not, because it can contain
     /// a secret that is shown only once. Pages without cluster state do not either.
     fn is_live(&self) -> bool {
-        let is_still =
-            ["/guide", "/api", "/account"].iter().any(|still| self.current_url.starts_with(still));
-        (!self.is_form_response || self.refresh_url.get().is_some())
-            && !(is_still || self.is_still)
-            && self.request_context.who.is_ok()
+        let is_static =
+            ["/guide", "/api", "/account"].iter().any(|path| self.current_url.starts_with(path));
+        let can_refetch = !self.is_form_response || self.refresh_url.get().is_some();
+        can_refetch && !is_static && !self.is_still && self.request_context.who.is_ok()
     }
 
     /// Renders a complete HTML document.
@@ -66,12 +76,12 @@ impl View {
         let node = self.agent.names().0;
         let labels = &self.messages().shell;
         let header_url = self.live_header_url();
-        let edition = (self.is_live() || header_url.is_some()).then_some(&self.revision);
+        let revision = (self.is_live() || header_url.is_some()).then_some(&self.revision);
         let source = header_url.as_ref().or(self.refresh_url.get());
         let markup = html! {
             (DOCTYPE)
             html lang=(self.language.tag()) data-source=[source] data-theme=[self.theme.map(Theme::as_str)]
-                data-units=(labels.units) data-edition=[edition]
+                data-units=(labels.units) data-edition=[revision]
                 data-part=[header_url.as_ref().map(|_| "guest-head")]
             {
                 head {
@@ -96,7 +106,7 @@ impl View {
         let (node, datacenter) = self.agent.names();
         let labels = &self.messages().shell;
         let is_member = datacenter.is_some() && self.request_context.who.is_ok();
-        let seat = html! {
+        let connected_node = html! {
             i.g.alive aria-hidden="true" {}
             span { small { (labels.connected_to) } " " (node) }
         };
@@ -121,9 +131,9 @@ impl View {
                             span.s.alive.js-only data-old=(labels.old) { (labels.live) }
                         }
                     }
-                    a.seat href={ "/nodes/" (self.agent.id()) } { (seat) }
+                    a.seat href={ "/nodes/" (self.agent.id()) } { (connected_node) }
                 } @else {
-                    span.seat.push { (seat) }
+                    span.seat.push { (connected_node) }
                 }
                 a.icon href={ "/guide/" (guide.unwrap_or(TOPICS[0].name)) } title=(labels.about_this)
                     aria-label=(labels.about_this) { "?" }
@@ -137,8 +147,9 @@ impl View {
     pub(super) fn render_banners(&self) -> Markup {
         let node = self.agent.names().0;
         let labels = &self.messages().shell;
-        let others = self.current_members().filter(|member| !member.is_self);
-        let mut others = others.filter_map(|member| Some((member, member.web.as_ref()?)));
+        // The banner for a lost connection offers to continue on another node.
+        let mut peers = self.current_members().filter(|member| !member.is_self);
+        let fallback = peers.find_map(|member| Some((member, member.web.as_ref()?)));
         html! {
             @if let (Some(_), Ok(user)) = (&self.impersonator, &self.request_context.who) {
                 div.banner {
@@ -159,7 +170,7 @@ impl View {
                         b { ((labels.lost)(&node)) time data-silent {} (labels.lost_rest) } " "
                         span.soft { (labels.lost_kept) }
                     }
-                    @if let Some((member, web)) = others.next() {
+                    @if let Some((member, web)) = fallback {
                         span.acts { a.btn.primary href={ (web.trim_end_matches('/')) (self.current_url) } { ((labels.go_on)(&member.name)) } }
                     }
                 }
@@ -190,11 +201,11 @@ impl View {
     /// Renders the banner of the nodes on which a VM has a problem.
     fn render_vm_health_banner(&self) -> Markup {
         let labels = &self.messages().vm_health;
-        let names = self.first_members_with_notice(NoticeTopic::VmHealth);
+        let names = shorten_names(self.members_with_notice(NoticeTopic::VmHealth));
         html! {
             @if !names.is_empty() && self.current_path() != VM_HEALTH_PATH {
                 div.banner #vm-health role="status" {
-                    p { b { ((labels.banner)(&names.join(", "))) } }
+                    p { b { ((labels.banner)(&names)) } }
                     span.acts { a.btn href=(VM_HEALTH_PATH) { (labels.title) } }
                 }
             }
@@ -204,46 +215,32 @@ impl View {
     /// Renders the banner of the nodes on which failover is disarmed, or has a problem.
     fn render_failover_banner(&self) -> Markup {
         let labels = &self.messages().failover;
-        let names = self.first_members_with_notice(NoticeTopic::Failover);
+        let names = shorten_names(self.members_with_notice(NoticeTopic::Failover));
         let path = Page::Failover.path();
         html! {
             @if !names.is_empty() && self.current_path() != path && self.can_open(Page::Failover) {
                 div.banner #failover role="status" {
-                    p { b { ((labels.banner)(&names.join(", "))) } }
+                    p { b { ((labels.banner)(&names)) } }
                     span.acts { a.btn href=(path) { (labels.title) } }
                 }
             }
         }
     }
 
-    /// Returns at most [`BANNER_NODES_MAX`] names.
-    fn first_members_with_notice(&self, topic: NoticeTopic) -> Vec<String> {
-        let mut names = self.members_with_notice(topic);
-        if names.len() > BANNER_NODES_MAX {
-            names.truncate(BANNER_NODES_MAX);
-            names.push("…".to_owned());
-        }
-        names
-    }
-
     /// Renders the banner of the nodes in maintenance, with details if it concerns a single node.
     fn render_maintenance_banner(&self) -> Markup {
         let labels = &self.messages().guests;
-        let all: Vec<_> = self
-            .current_members()
-            .filter_map(|member| Some((member, member.maintenance.as_ref()?)))
-            .collect();
-        let names: Vec<&str> =
-            all.iter().take(BANNER_NODES_MAX).map(|(member, _)| &*member.name).collect();
-        let names = names.join(", ") + if all.len() > BANNER_NODES_MAX { ", …" } else { "" };
-        let alone =
-            all.iter().find(|(member, _)| all.len() == 1 || self.current_url.contains(&member.id));
+        let nodes = self.current_members().filter(|member| member.maintenance.is_some());
+        let nodes = Vec::from_iter(nodes);
+        let names = shorten_names(nodes.iter().map(|node| node.name.clone()).collect());
+        let detailed =
+            nodes.iter().find(|node| nodes.len() == 1 || self.current_url.contains(&node.id));
         html! {
-            @if !all.is_empty() {
+            @if !nodes.is_empty() {
                 div.banner.calm #maintenance {
                     p {
                         a href="/nodes?q=state:maintenance" { b { ((labels.in_maintenance)(&names)) } }
-                        @if let Some((_, maintenance)) = alone {
+                        @if let Some(maintenance) = detailed.and_then(|node| node.maintenance.as_ref()) {
                             " " (match maintenance.phase {
                                 Phase::Marked => labels.marked,
                                 Phase::Draining => labels.draining,
@@ -259,10 +256,9 @@ impl View {
         }
     }
 
-    /// Renders the user menu.
     fn render_user_menu(&self) -> Markup {
         let labels = &self.messages().shell;
-        let who = self.request_context.who.as_ref().ok();
+        let who = self.caller();
         html! {
             details.pop.who {
                 summary.btn.quiet {
@@ -278,17 +274,17 @@ impl View {
                     // Hide the preferences in a response to a form. Changing one reloads the page,
                     // which would lose content such as a secret that is shown only once.
                     @if !self.is_form_response {
-                    form method="post" action="/preferences" {
-                        input type="hidden" name="to" value=(self.current_url);
-                        p.small.soft { (labels.language) }
-                        @for language in Language::ALL {
-                            (render_preference(LANGUAGE, language.tag(), language.name(), language == self.language))
+                        form method="post" action="/preferences" {
+                            input type="hidden" name="to" value=(self.current_url);
+                            p.small.soft { (labels.language) }
+                            @for language in Language::ALL {
+                                (render_preference(LANGUAGE, language.tag(), language.name(), language == self.language))
+                            }
+                            p.small.soft { (labels.theme) }
+                            (render_preference(THEME, "", labels.as_system, self.theme.is_none()))
+                            (render_preference(THEME, "light", labels.light, self.theme == Some(Theme::Light)))
+                            (render_preference(THEME, "dark", labels.dark, self.theme == Some(Theme::Dark)))
                         }
-                        p.small.soft { (labels.theme) }
-                        (render_preference(THEME, "", labels.as_system, self.theme.is_none()))
-                        (render_preference(THEME, "light", labels.light, self.theme == Some(Theme::Light)))
-                        (render_preference(THEME, "dark", labels.dark, self.theme == Some(Theme::Dark)))
-                    }
                     }
                     @if who.is_some() {
                         form method="post" action="/sign-out" { button { (labels.sign_out) } }
@@ -318,6 +314,11 @@ impl View {
         with_error_status(Some(error), page)
     }
 
+    /// Renders the error page for an object that does not exist.
+    pub(super) fn render_not_found(&self, message: &str) -> Response {
+        self.render_error_page(&ApiError::new(ErrorCode::NotFound, message))
+    }
+
     /// Renders a notice that explains why the user lacks a privilege, to be shown instead of a
     /// form. Returns `None` if the user has the privilege.
     pub(super) fn render_denied_notice(&self, requirement: Requirement<'_>) -> Option<Markup> {
@@ -342,6 +343,15 @@ impl View {
     }
 }
 
+/// Joins at most [`BANNER_NODES_MAX`] names.
+fn shorten_names(mut names: Vec<String>) -> String {
+    if names.len() > BANNER_NODES_MAX {
+        names.truncate(BANNER_NODES_MAX);
+        names.push("…".to_owned());
+    }
+    names.join(", ")
+}
+
 fn render_preference(name: &str, value: &str, text: &str, is_current: bool) -> Markup {
     html! {
         button name=(name) value=(value) aria-pressed=(is_current) { (text) }
@@ -355,6 +365,17 @@ pub(super) fn with_error_status(error: Option<&ApiError>, mut page: Response) ->
         *page.status_mut() = status;
     }
     page
+}
+
+/// Redirects to the start page. Handles a GET of a POST-only path, which happens when the sign-in
+/// page returns the user to such a path.
+pub(super) async fn redirect_home() -> Redirect {
+    Redirect::to("/")
+}
+
+/// Renders a notice with a warning sign.
+pub(super) fn render_warning(content: Markup) -> Markup {
+    html! { div.notice.warned { i.g.warn aria-hidden="true" {} div { (content) } } }
 }
 
 /// Renders a localized validation error.

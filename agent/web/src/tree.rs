@@ -72,13 +72,11 @@ impl View {
             duplicates: migration_duplicates(open.clone().flat_map(|branch| &branch.guests)),
             open: open.map(|branch| (branch.id.as_str(), &branch.guests[..])).collect(),
         };
+        // A node that runs in a listed guest appears below that guest instead.
         let shown = tree.open.values().flat_map(|guests| guests.iter().take(GUESTS_MAX));
-        let inside: BTreeSet<&str> = shown.filter_map(|guest| guest.member.as_deref()).collect();
-        let mut members: Vec<&NodeOutline> = self
-            .permitted_nodes()
-            .iter()
-            .filter(|member| !inside.contains(&*member.name))
-            .collect();
+        let nested: BTreeSet<&str> = shown.filter_map(|guest| guest.member.as_deref()).collect();
+        let mut members = Vec::from_iter(self.permitted_nodes());
+        members.retain(|member| !nested.contains(&*member.name));
         members.sort_by_cached_key(|member| SortKey::text(&member.name));
         let entries = group_entries(&members, |member| {
             member.state == MemberState::Alive
@@ -97,21 +95,10 @@ impl View {
                             small { (count) }
                         }
                         ul #branches {
-                            @for part in entries {
-                                @match part {
+                            @for entry in entries {
+                                @match entry {
                                     SidebarEntry::Leaf(member) => (tree.render_node(member)),
-                                    SidebarEntry::Run(run) => {
-                                        li.fold data-key={ "run-" (run[0].id) } {
-                                            details {
-                                                summary {
-                                                    (render_state_icon(&MemberState::Alive))
-                                                    span { (run[0].name) " – " (run[run.len() - 1].name) }
-                                                    small { ((labels.alive_more)(run.len())) }
-                                                }
-                                                ul { @for member in run { (tree.render_node(member)) } }
-                                            }
-                                        }
-                                    }
+                                    SidebarEntry::Run(run) => (tree.render_run(run)),
                                 }
                             }
                             (self.render_tree_storages())
@@ -156,12 +143,28 @@ impl View {
             }
             current => current.and_then(|id| Target::of_guests(&format!("node:{id}")).ok()),
         };
-        let asked = self.request_context.who.as_ref().ok().zip(target);
-        asked.map(|(caller, target)| self.agent.cached_tree(caller, &target)).unwrap_or_default()
+        let (Some(caller), Some(target)) = (self.caller(), target) else { return Vec::new() };
+        self.agent.cached_tree(caller, &target)
     }
 }
 
 impl Tree<'_> {
+    fn render_run(&self, run: &[&NodeOutline]) -> Markup {
+        let labels = &self.view.messages().shell;
+        html! {
+            li.fold data-key={ "run-" (run[0].id) } {
+                details {
+                    summary {
+                        (render_state_icon(&MemberState::Alive))
+                        span { (run[0].name) " – " (run[run.len() - 1].name) }
+                        small { ((labels.alive_more)(run.len())) }
+                    }
+                    ul { @for member in run { (self.render_node(member)) } }
+                }
+            }
+        }
+    }
+
     fn render_node(&self, member: &NodeOutline) -> Markup {
         let view = self.view;
         let guests = self.open.get(&*member.id).copied().unwrap_or_default();
@@ -212,10 +215,17 @@ impl Tree<'_> {
         };
         let is_here = self.current == Some(&guest.node_id)
             && shown_guest == Some((guest.engine.as_str(), &url_encoded(&guest.key, false)));
-        let has_tab =
-            |tab: &&&str| view.guest_tabs(guest).iter().any(|own| own.0 == **tab && own.3);
-        let url = match tab.filter(has_tab) {
-            Some(tab) if !is_here => format!("{page}/{tab}"),
+        // The link to another guest keeps the open tab, if that guest has it.
+        let url = match tab {
+            Some(tab)
+                if !is_here
+                    && view
+                        .guest_tabs(guest)
+                        .iter()
+                        .any(|(segment, .., is_shown)| segment == tab && *is_shown) =>
+            {
+                format!("{page}/{tab}")
+            }
             _ => page.clone(),
         };
         html! {
@@ -236,8 +246,8 @@ impl Tree<'_> {
                         i.g.(glyph) role="img" aria-label=(view.guest_state_label(guest.state)) {}
                     }
                 }
-                @if let Some(inside) = view.permitted_nodes().iter().find(|member| Some(&member.name) == guest.member.as_ref()) {
-                    ul.inside { (self.render_node(inside)) }
+                @if let Some(nested) = view.permitted_nodes().iter().find(|member| Some(&member.name) == guest.member.as_ref()) {
+                    ul.inside { (self.render_node(nested)) }
                 }
             }
         }
@@ -253,12 +263,12 @@ fn group_entries<'m>(
         return members.iter().map(|member| SidebarEntry::Leaf(member)).collect();
     }
     let runs = members.chunk_by(|a, b| is_healthy(a) && is_healthy(b));
-    let mut parts = Vec::new();
+    let mut entries = Vec::new();
     for run in runs {
         match run.len() {
-            RUN_MIN.. => parts.push(SidebarEntry::Run(run)),
-            _ => parts.extend(run.iter().map(|member| SidebarEntry::Leaf(member))),
+            RUN_MIN.. => entries.push(SidebarEntry::Run(run)),
+            _ => entries.extend(run.iter().map(|member| SidebarEntry::Leaf(member))),
         }
     }
-    parts
+    entries
 }

@@ -22,7 +22,7 @@ use peerage_api::settings::{Document, Fields, ListDocuments, SetFields};
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ApiResult, ErrorCode, Listed, Operation, Restricted};
 use peerage_server::api::{
-    Agent, FeedEvent, List, NodeOutline, Reply, ReplyShape, Serve, VisibilityFilter,
+    Agent, FeedEvent, Lazy, List, NodeOutline, Reply, ReplyShape, Serve, VisibilityFilter,
 };
 use peerage_server::http::{cookie_value, require_caller};
 use peerage_types::notice::NoticeTopic;
@@ -109,14 +109,15 @@ impl FromRequestParts<Agent> for View {
             impersonate::effective_caller(request_context, agent, &parts.headers);
         let revision = agent.state_revision();
         let options = agent.ui_options().await;
+        let language = chosen
+            .or_else(|| Language::from_option(options.get("language")?.as_str()?))
+            .unwrap_or_else(|| Language::from_accept_language(accepted.unwrap_or_default()));
         let mut view = Self {
             revision,
             agent: agent.clone(),
             request_context,
             impersonator,
-            language: chosen
-                .or_else(|| Language::from_option(options.get("language")?.as_str()?))
-                .unwrap_or_else(|| Language::from_accept_language(accepted.unwrap_or_default())),
+            language,
             options,
             theme: cookie_value(&parts.headers, THEME).and_then(Theme::parse),
             current_url: parts.uri.path_and_query().map_or("/", |here| here.as_str()).to_owned(),
@@ -131,8 +132,7 @@ impl FromRequestParts<Agent> for View {
             status: None,
         };
         view.status = view.call(GetStatus {}).await.ok();
-        let storages = ListDocuments { prefix: "storage/".to_owned(), ..ListDocuments::default() };
-        view.storages = view.visible_items(storages).await;
+        view.storages = view.visible_documents("storage/").await;
         Ok(view)
     }
 }
@@ -200,9 +200,14 @@ impl View {
         ids
     }
 
+    /// Returns the user as whom the page is rendered, if anyone is signed in.
+    pub(super) fn caller(&self) -> Option<&Arc<Caller>> {
+        self.request_context.who.as_ref().ok()
+    }
+
     /// Returns the type of the realm through which the user signs in.
     pub(super) fn own_realm_type(&self) -> Option<RealmType> {
-        let user = self.request_context.who.as_ref().ok()?.user()?;
+        let user = self.caller()?.user()?;
         Some(self.agent.sign_in().rights().policy().access.realms().of_user(&user.id)?.kind)
     }
 
@@ -225,6 +230,7 @@ impl View {
         self.agent.validate_write(&*self.authorized_caller(false)?, request).await
     }
 
+    /// Returns the caller of an operation. A form cannot write during impersonation.
     pub(super) fn authorized_caller(&self, read_only: bool) -> ApiResult<Arc<Caller>> {
         if self.is_form_response && self.impersonator.is_some() && !read_only {
             return Err(impersonate::read_only_error());
@@ -248,6 +254,12 @@ impl View {
         Agent: Serve<O>,
     {
         self.try_visible_items(operation).await.unwrap_or_default()
+    }
+
+    /// Returns the documents whose paths start with `prefix` and that the user may see.
+    pub(super) async fn visible_documents(&self, prefix: &str) -> Vec<Document> {
+        let request = ListDocuments { prefix: prefix.to_owned(), ..ListDocuments::default() };
+        self.visible_items(request).await
     }
 
     /// Returns the users that the user may see.
@@ -274,10 +286,25 @@ impl View {
         Ok(items)
     }
 
-    /// Returns why the user is denied `right`, or `None` if it is allowed.
+    /// Returns the items of a list that the user may see, building each only when it is reached.
+    pub(super) async fn iter_visible<O, T>(
+        &self,
+        operation: O,
+    ) -> ApiResult<impl Iterator<Item = T> + use<O, T>>
+    where
+        T: Restricted + Send + 'static,
+        O: Operation<Answer = Listed<T>>,
+        Agent: Serve<O>,
+    {
+        let list: List<T> = self.call(operation).await?;
+        let filter = self.visibility_filter()?;
+        Ok(list.into_iter().map(Lazy::make).filter(move |item| filter.is_visible(item)))
+    }
+
+    /// Returns why the user is denied `requirement`, or `None` if it is allowed.
     pub(super) fn denial_reason(&self, requirement: Requirement<'_>) -> Option<String> {
         let policy = self.agent.sign_in().rights().policy();
-        let caller = self.request_context.who.as_ref().ok()?;
+        let caller = self.caller()?;
         let decision = decide(&policy, caller, requirement);
         (!decision.allows()).then(|| decision.reason(&policy))
     }
@@ -300,7 +327,7 @@ impl View {
     /// Returns the cluster members that the user may see, sorted by name, with former members last.
     pub(super) fn members(&self) -> &[Member] {
         self.members.get_or_init(|| {
-            let caller = self.request_context.who.as_ref().ok();
+            let caller = self.caller();
             caller.and_then(|caller| self.agent.members_for(caller).ok()).unwrap_or_default()
         })
     }
@@ -324,7 +351,7 @@ impl View {
         count: usize,
         matches: impl Fn(&FeedEvent) -> bool,
     ) -> Option<Vec<Event>> {
-        self.agent.latest_events(self.request_context.who.as_ref().ok()?, count, matches).ok()
+        self.agent.latest_events(self.caller()?, count, matches).ok()
     }
 
     /// Returns the status of this node when the request arrived, or `None` if the user may not see it.
@@ -362,12 +389,10 @@ impl View {
 
     /// Returns the page's URL without the parameters in `removed`, and with `added` if it is given.
     pub(super) fn url_with(&self, removed: &[&str], added: Option<(&str, &str)>) -> String {
-        let pairs = self.query_pairs();
-        let kept = pairs
-            .iter()
-            .map(|(name, value)| (&**name, &**value))
-            .filter(|pair| !removed.contains(&pair.0));
-        let pairs = kept.chain(added).map(|(name, value)| {
+        let mut pairs = self.query_pairs();
+        pairs.retain(|(name, _)| !removed.contains(&name.as_str()));
+        pairs.extend(added.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        let pairs = pairs.iter().map(|(name, value)| {
             format!("{}={}", url_encoded(name, false), url_encoded(value, false))
         });
         format!("{}?{}", self.current_path(), Vec::from_iter(pairs).join("&"))

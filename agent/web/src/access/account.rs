@@ -4,16 +4,17 @@ use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_access_proto::{Privilege, RealmType};
-use peerage_api::ApiError;
 use peerage_api::access::{
     CallerInfo, EndSession, GetSelf, ListSessions, ListTokens, Session, SetPassword,
 };
+use peerage_api::{ApiError, ApiResult};
 use serde::Deserialize;
 
-use super::permissions::{own_tokens, render_revoke_tokens_checkbox};
+use super::permissions::{render_own_tokens_panel, render_revoke_tokens_checkbox};
 use super::{sessions, totp};
 use crate::page::{Width, render_field, render_panel, with_error_status};
 use crate::view::View;
+use crate::widgets::input::check_repeated;
 
 pub(crate) async fn show_account(view: View) -> Response {
     render_account_page(&view, None, true).await
@@ -36,33 +37,22 @@ pub(crate) async fn handle_account_form(
     view: View,
     Form(submitted): Form<AccountForm>,
 ) -> Response {
-    let done = match submitted.session {
+    let revoke_tokens = submitted.revoke_tokens;
+    let result = match submitted.session {
         Some(id) => view.call(EndSession { id, user: None }).await.map(drop),
-        None => {
-            let user = match &view.request_context.who {
-                Ok(caller) => caller.to_string(),
-                Err(_) => String::new(),
-            };
-            let password = submitted.password;
-            let current = Some(submitted.current);
-            let revoke_tokens = submitted.revoke_tokens;
-            match crate::widgets::input::check_repeated(
-                &view,
-                &password,
-                submitted.repeated.as_deref(),
-            ) {
-                Ok(()) => view
-                    .call(SetPassword { user, password, current, revoke_tokens })
-                    .await
-                    .map(drop),
-                Err(error) => Err(error),
-            }
-        }
+        None => change_password(&view, submitted).await,
     };
-    match done {
+    match result {
         Ok(()) => Redirect::to("/account").into_response(),
-        Err(error) => render_account_page(&view, Some(&error), submitted.revoke_tokens).await,
+        Err(error) => render_account_page(&view, Some(&error), revoke_tokens).await,
     }
+}
+
+async fn change_password(view: &View, form: AccountForm) -> ApiResult<()> {
+    let AccountForm { current, password, repeated, revoke_tokens, .. } = form;
+    check_repeated(view, &password, repeated.as_deref())?;
+    let user = view.caller().map(ToString::to_string).unwrap_or_default();
+    view.call(SetPassword { user, password, current: Some(current), revoke_tokens }).await.map(drop)
 }
 
 async fn render_account_page(
@@ -70,17 +60,16 @@ async fn render_account_page(
     error: Option<&ApiError>,
     revoke_tokens: bool,
 ) -> Response {
-    let asked = async {
+    let loading = async {
         let myself = view.call(GetSelf {}).await?;
         Ok((myself, view.call(ListSessions::default()).await?.all()))
     };
-    let (myself, sessions) = match asked.await {
+    let (myself, sessions) = match loading.await {
         Ok(answers) => answers,
-        Err(other) => return view.render_error_page(error.unwrap_or(&other)),
+        Err(load_error) => return view.render_error_page(error.unwrap_or(&load_error)),
     };
     // Only cluster users have tokens. Unix users of the host have none.
-    let own = view.request_context.who.as_ref().ok().and_then(|caller| caller.user());
-    let own = own.map(|user| user.id.to_string());
+    let user_id = view.caller().and_then(|caller| Some(caller.user()?.id.to_string()));
     let mut tokens = view.visible_items(ListTokens {}).await;
     tokens.retain(|token| token.user == myself.name);
     let labels = &view.messages().account;
@@ -106,8 +95,8 @@ async fn render_account_page(
                 }
             }
             @if myself.user && view.own_realm_type() != Some(RealmType::Oidc) { (totp::render_totp_panel(view, &myself)) }
-            @if let Some(own) = own { (own_tokens(view, &tokens, &own)) }
-            (render_panel(labels.may, &privileges_table(view, &myself)))
+            @if let Some(id) = user_id { (render_own_tokens_panel(view, &tokens, &id)) }
+            (render_panel(labels.may, &render_privileges(view, &myself)))
         }
     };
     let page = match view.cluster_name().is_empty() {
@@ -131,15 +120,16 @@ fn render_password_input(name: &str, autocomplete: &str) -> Markup {
 }
 
 /// Renders the user's privileges and the reason for each.
-fn privileges_table(view: &View, myself: &CallerInfo) -> Markup {
+fn render_privileges(view: &View, myself: &CallerInfo) -> Markup {
     let labels = &view.messages().account;
-    let first = myself.rights.first().map(|held| held.reason.as_str()).unwrap_or_default();
-    let all = myself.rights.iter().all(|held| held.everywhere && held.reason == first);
+    let first_reason = myself.rights.first().map(|held| held.reason.as_str()).unwrap_or_default();
+    let is_uniform =
+        myself.rights.iter().all(|held| held.everywhere && held.reason == first_reason);
     html! {
         @if myself.rights.is_empty() {
             p { (labels.nothing) }
-        } @else if all && myself.rights.len() == Privilege::all().count() {
-            p { (labels.all_everywhere) span { (view.render_phrase(first)) } (view.messages().shell.stop) }
+        } @else if is_uniform && myself.rights.len() == Privilege::all().count() {
+            p { (labels.all_everywhere) span { (view.render_phrase(first_reason)) } (view.messages().shell.stop) }
         } @else {
             table.cards {
                 thead { tr { th { (labels.right) } th { (labels.at) } th { (labels.why) } } }

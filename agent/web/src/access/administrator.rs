@@ -3,6 +3,7 @@
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
+use peerage_api::ApiResult;
 use peerage_api::access::{AddGrant, AddUser, RemoveUser};
 use serde::Deserialize;
 
@@ -22,11 +23,8 @@ pub(crate) struct AdministratorForm {
 }
 
 pub(crate) async fn show_form(view: View) -> Response {
-    render_form(
-        &view,
-        &AdministratorForm { name: "admin".to_owned(), ..AdministratorForm::default() },
-        None,
-    )
+    let form = AdministratorForm { name: "admin".to_owned(), ..AdministratorForm::default() };
+    render_form(&view, &form, None)
 }
 
 pub(crate) async fn add_administrator(view: View, Form(form): Form<AdministratorForm>) -> Response {
@@ -34,41 +32,35 @@ pub(crate) async fn add_administrator(view: View, Form(form): Form<Administrator
         let error = bad_request(view.messages().cluster.passwords_differ);
         return render_form(&view, &form, Some(&FieldError::at("repeated", &error)));
     }
-    let name = form.name.trim().to_owned();
-    let added = async {
-        view.call(AddUser {
-            name: name.clone(),
-            password: Some(form.password.clone()),
-            ..AddUser::default()
-        })
-        .await?;
-        let to = format!("user:{name}");
-        let role = "Administrator".to_owned();
-        let path = "/".to_owned();
-        let granted = view
-            .call(AddGrant {
-                to,
-                role,
-                path,
-                propagate: true,
-                until: None,
-                reason: None,
-                forbid: false,
-            })
-            .await;
-        if granted.is_err() {
-            // Leave no user behind whose name would block the next attempt.
-            drop(view.call(RemoveUser { user: name.clone() }).await);
-        }
-        granted
-    };
-    match added.await {
-        Ok(_) => Redirect::to(Page::Cluster.path()).into_response(),
+    match add_user_with_grant(&view, &form).await {
+        Ok(()) => Redirect::to(Page::Cluster.path()).into_response(),
         Err(error) => {
             let inputs = [("password", "password"), ("name", "name")];
             render_form(&view, &form, Some(&FieldError::locate(&error, &inputs)))
         }
     }
+}
+
+async fn add_user_with_grant(view: &View, form: &AdministratorForm) -> ApiResult<()> {
+    let name = form.name.trim().to_owned();
+    let password = Some(form.password.clone());
+    view.call(AddUser { name: name.clone(), password, ..AddUser::default() }).await?;
+
+    let grant = AddGrant {
+        to: format!("user:{name}"),
+        role: "Administrator".to_owned(),
+        path: "/".to_owned(),
+        propagate: true,
+        until: None,
+        reason: None,
+        forbid: false,
+    };
+    let granted = view.call(grant).await.map(drop);
+    if granted.is_err() {
+        // Leave no user behind whose name would block the next attempt.
+        drop(view.call(RemoveUser { user: name }).await);
+    }
+    granted
 }
 
 fn render_form(view: &View, form: &AdministratorForm, error: Option<&FieldError<'_>>) -> Response {
@@ -91,8 +83,6 @@ fn render_form(view: &View, form: &AdministratorForm, error: Option<&FieldError<
             }
         }
     };
-    with_error_status(
-        error.map(|failure| failure.error),
-        view.page_with_sidebar(labels.add_administrator, "permissions", None, &content),
-    )
+    let response = view.page_with_sidebar(labels.add_administrator, "permissions", None, &content);
+    with_error_status(error.map(|failure| failure.error), response)
 }

@@ -52,10 +52,8 @@ pub(crate) async fn finish_flow(
     Query(callback): Query<Callback>,
 ) -> Response {
     let view = as_sign_in_page(view);
-    let Some((slot, flow)) = find_flow(&view, &headers, &realm, &callback) else {
-        return refuse_unknown_flow(&view);
-    };
-    let Some(client) = view.request_context.from.as_ref() else {
+    let flow = find_flow(&view, &headers, &realm, &callback);
+    let (Some((slot, flow)), Some(client)) = (flow, &view.request_context.from) else {
         return refuse_unknown_flow(&view);
     };
 

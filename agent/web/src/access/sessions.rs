@@ -5,6 +5,19 @@ use peerage_api::access::Session;
 
 use crate::view::View;
 
+/// Parts of a `User-Agent` header, each with its name. The order matters: most user agents also
+/// contain the parts that are listed later.
+const BROWSERS: &[(&str, &str)] =
+    &[("Firefox/", "Firefox"), ("Edg/", "Edge"), ("Chrome/", "Chrome"), ("Safari/", "Safari")];
+const SYSTEMS: &[(&str, &str)] = &[
+    ("Android", "Android"),
+    ("iPhone", "iOS"),
+    ("iPad", "iPadOS"),
+    ("Windows", "Windows"),
+    ("Mac OS", "macOS"),
+    ("Linux", "Linux"),
+];
+
 /// Renders these sessions. `end` renders the control that ends one.
 pub(super) fn render_sessions_table(
     view: &View,
@@ -41,24 +54,9 @@ pub(super) fn render_sessions_table(
 
 /// Returns a short browser and OS name for a `User-Agent` header.
 fn browser_name(user_agent: &str) -> String {
-    let named = |names: &[(&str, &'static str)]| {
+    let [browser, system] = [BROWSERS, SYSTEMS].map(|names| {
         names.iter().find(|(mark, _)| user_agent.contains(mark)).map(|(_, name)| *name)
-    };
-    // Order matters: most user agents also contain the names of the browsers listed later.
-    let browser = named(&[
-        ("Firefox/", "Firefox"),
-        ("Edg/", "Edge"),
-        ("Chrome/", "Chrome"),
-        ("Safari/", "Safari"),
-    ]);
-    let system = named(&[
-        ("Android", "Android"),
-        ("iPhone", "iOS"),
-        ("iPad", "iPadOS"),
-        ("Windows", "Windows"),
-        ("Mac OS", "macOS"),
-        ("Linux", "Linux"),
-    ]);
+    });
     match (browser, system) {
         (Some(browser), Some(system)) => format!("{browser}, {system}"),
         (Some(browser), None) => browser.to_owned(),

@@ -1,8 +1,8 @@
 //! The sign-in page, for a one-time link, a password or a realm.
 
 use axum::extract::{Form, Query};
-use axum::http::StatusCode;
 use axum::http::header::SET_COOKIE;
+use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_access::realms::web_origin;
@@ -46,9 +46,8 @@ impl SignInRedirect {
 }
 
 /// The fields of the sign-in forms.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
-#[derive(Default)]
 pub(crate) struct SignInForm {
     link: Option<String>,
     name: Option<String>,
@@ -121,12 +120,7 @@ pub(crate) fn finish_sign_in(
     match signed_in {
         Ok(signed_in) => {
             // 303 makes the browser follow with GET, so the form is not submitted twice.
-            let mut response = Redirect::to(redirect.safe_target_path()).into_response();
-            response.headers_mut().append(SET_COOKIE, session_cookie(&signed_in));
-            response
-                .headers_mut()
-                .extend(impersonate::impersonation_cookie("").map(|cookie| (SET_COOKIE, cookie)));
-            response
+            redirect_with_session(redirect.safe_target_path(), session_cookie(&signed_in))
         }
         Err(why) => {
             let mut response = render_sign_in_page(view, redirect, user_name, Some(&why));
@@ -141,14 +135,18 @@ pub(crate) fn finish_sign_in(
 }
 
 pub(crate) async fn sign_out(view: View) -> Response {
-    if let Some(caller) = view.impersonator.as_ref().or(view.request_context.who.as_ref().ok()) {
+    if let Some(caller) = view.impersonator.as_ref().or(view.caller()) {
         view.agent.sign_out(caller).await;
     }
-    let mut response = Redirect::to("/sign-in").into_response();
-    response.headers_mut().append(SET_COOKIE, expired_session_cookie());
-    response
-        .headers_mut()
-        .extend(impersonate::impersonation_cookie("").map(|cookie| (SET_COOKIE, cookie)));
+    redirect_with_session("/sign-in", expired_session_cookie())
+}
+
+/// Redirects with a new session cookie, and ends any impersonation.
+fn redirect_with_session(url: &str, session: HeaderValue) -> Response {
+    let mut response = Redirect::to(url).into_response();
+    let headers = response.headers_mut();
+    headers.append(SET_COOKIE, session);
+    headers.extend(impersonate::impersonation_cookie("").map(|cookie| (SET_COOKIE, cookie)));
     response
 }
 
@@ -188,22 +186,6 @@ fn render_sign_in_page(
     let labels = &view.messages().sign_in;
     let (node, datacenter) = view.agent.names();
     let is_alone = datacenter.is_none();
-    let access = view.agent.sign_in().rights().policy().access;
-    let mut directories =
-        access.realms().all().filter(|realm| realm.is_in_use() && realm.kind.is_directory());
-    let (login, realm) = directories
-        .find_map(|realm| Some((realm.login_in(user_name)?, realm.name.as_str())))
-        .unzip();
-    let user_name = login.unwrap_or(user_name);
-    let target = html! { input type="hidden" name="to" value=(redirect.safe_target_path()); };
-    let name =
-        html! { input #name name="name" value=(user_name) required autocomplete="username"; };
-    let password = html! {
-        input #password name="password" type="password" required autocomplete="current-password";
-    };
-    // Not a numeric input: recovery codes contain letters.
-    let code =
-        html! { input.mono #code name="code" autocomplete="one-time-code" spellcheck="false"; };
     let link = html! {
         input.mono #link name="link" required autocomplete="off" spellcheck="false";
     };
@@ -219,20 +201,7 @@ fn render_sign_in_page(
             @if let Some(text) = consent.filter(|text| !text.trim().is_empty()) {
                 section.panel #consent { div.body { (render_untrusted_markdown(text)) } }
             }
-            @match error {
-                // Show this as information rather than an error: the session ended because the node
-                // left or joined a cluster.
-                Some(SignInError::Ticket(TicketError::Elsewhere)) => {
-                    div.notice { i.g.info aria-hidden="true" {} div { p { (labels.elsewhere) } } }
-                }
-                Some(why) => {
-                    div.notice.bad role="alert" {
-                        i.g.fail aria-hidden="true" {}
-                        div { p { (view.render_message(&why.to_string())) } }
-                    }
-                }
-                None => {}
-            }
+            @if let Some(error) = error { (render_sign_in_error(view, error)) }
             @if let Ok(caller) = &view.request_context.who {
                 div.notice {
                     i.g.info aria-hidden="true" {}
@@ -244,23 +213,11 @@ fn render_sign_in_page(
             }
             // A standalone node has no users and thus no passwords. A cluster member always shows
             // the form, so that it does not reveal whether users exist.
-            @if !is_alone {
-                (render_provider_links(view, access.realms(), redirect))
-                form.panel data-without-link method="post" action="/sign-in" {
-                    div.body.fields {
-                        (target)
-                        (render_field("name", labels.user, "", &name))
-                        (render_field("password", labels.password, "", &password))
-                        (render_realm_choice(view, access.realms(), realm))
-                        (render_field("code", labels.code, labels.code_help, &code))
-                        button.btn.primary { (labels.title) }
-                    }
-                }
-            }
+            @if !is_alone { (render_password_form(view, redirect, user_name)) }
             form.panel method="post" action="/sign-in" {
                 @if !is_alone { header data-without-link { h2 { (labels.without) } } }
                 div.body {
-                    (target)
+                    input type="hidden" name="to" value=(redirect.safe_target_path());
                     p.soft data-without-link { (if is_alone { labels.run_alone } else { labels.run_this }) }
                     div.cmd data-without-link { code { "peerage ui" } }
                     (render_field("link", labels.link, labels.link_help, &link))
@@ -270,6 +227,59 @@ fn render_sign_in_page(
         }
     };
     view.render_page(labels.title, Width::Narrow, &content)
+}
+
+fn render_sign_in_error(view: &View, error: &SignInError) -> Markup {
+    let labels = &view.messages().sign_in;
+    html! {
+        @match error {
+            // Show this as information rather than an error: the session ended because the node
+            // left or joined a cluster.
+            SignInError::Ticket(TicketError::Elsewhere) => {
+                div.notice { i.g.info aria-hidden="true" {} div { p { (labels.elsewhere) } } }
+            }
+            why => {
+                div.notice.bad role="alert" {
+                    i.g.fail aria-hidden="true" {}
+                    div { p { (view.render_message(&why.to_string())) } }
+                }
+            }
+        }
+    }
+}
+
+/// Renders the links to the OpenID Connect providers, and the form for a password.
+fn render_password_form(view: &View, redirect: &SignInRedirect, user_name: &str) -> Markup {
+    let labels = &view.messages().sign_in;
+    let access = view.agent.sign_in().rights().policy().access;
+    // A name such as `ada@corp` is shown as the login `ada`, with its directory selected.
+    let mut directories =
+        access.realms().all().filter(|realm| realm.is_in_use() && realm.kind.is_directory());
+    let (login, realm) = directories
+        .find_map(|realm| Some((realm.login_in(user_name)?, realm.name.as_str())))
+        .unzip();
+    let user_name = login.unwrap_or(user_name);
+    let name =
+        html! { input #name name="name" value=(user_name) required autocomplete="username"; };
+    let password = html! {
+        input #password name="password" type="password" required autocomplete="current-password";
+    };
+    // Not a numeric input: recovery codes contain letters.
+    let code =
+        html! { input.mono #code name="code" autocomplete="one-time-code" spellcheck="false"; };
+    html! {
+        (render_provider_links(view, access.realms(), redirect))
+        form.panel data-without-link method="post" action="/sign-in" {
+            div.body.fields {
+                input type="hidden" name="to" value=(redirect.safe_target_path());
+                (render_field("name", labels.user, "", &name))
+                (render_field("password", labels.password, "", &password))
+                (render_realm_choice(view, access.realms(), realm))
+                (render_field("code", labels.code, labels.code_help, &code))
+                button.btn.primary { (labels.title) }
+            }
+        }
+    }
 }
 
 #[cfg(test)]

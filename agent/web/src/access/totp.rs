@@ -7,7 +7,7 @@ use peerage_api::ApiError;
 use peerage_api::access::{CallerInfo, SetTotp, TotpStatus};
 use serde::Deserialize;
 
-use crate::page::{Width, render_field, render_panel, with_error_status};
+use crate::page::{Width, render_field, render_panel, try_page, with_error_status};
 use crate::view::View;
 use crate::widgets::qr::render_qr;
 
@@ -26,15 +26,9 @@ pub(crate) struct TotpForm {
 
 /// Shows a new key for the authenticator app.
 pub(crate) async fn show_totp_enrollment(view: View) -> Response {
-    match view.call(SetTotp { user: user_name(&view), ..SetTotp::default() }).await {
-        Ok(new) => render_enrollment_page(
-            &view,
-            &new.key.unwrap_or_default(),
-            &new.url.unwrap_or_default(),
-            None,
-        ),
-        Err(error) => view.render_error_page(&error),
-    }
+    let request = SetTotp { user: user_name(&view), ..SetTotp::default() };
+    let TotpStatus { key, url, .. } = try_page!(view, view.call(request).await);
+    render_enrollment_page(&view, &key.unwrap_or_default(), &url.unwrap_or_default(), None)
 }
 
 /// Activates the submitted key, or disables TOTP if there is none.
@@ -62,7 +56,7 @@ pub(crate) async fn enable_or_disable_totp(
 }
 
 fn user_name(view: &View) -> String {
-    view.request_context.who.as_ref().map(ToString::to_string).unwrap_or_default()
+    view.caller().map(ToString::to_string).unwrap_or_default()
 }
 
 fn render_code_field(view: &View, help: &str) -> Markup {

@@ -15,13 +15,13 @@ use serde::Deserialize;
 
 use super::status::{render_error_paragraph, render_relative_time};
 use super::{
-    ACCOUNTS, CERTS, CertConfirmation, item_path, modify_privilege, render_certs_tab,
+    ACCOUNTS, CERTS, item_path, modify_privilege, render_certs_tab, render_confirmation,
     render_form_page, split_values,
 };
 use crate::icons::Icon;
 use crate::page::{render_field, with_error_status};
 use crate::view::View;
-use crate::widgets::input::{FieldError, Input};
+use crate::widgets::input::{FieldError, Input, non_empty};
 use crate::widgets::table::{Column, SortKey};
 
 pub(super) const FORM: &str = "/acme/add-account";
@@ -59,20 +59,19 @@ pub(super) async fn show_accounts(view: View) -> Response {
 }
 
 pub(super) async fn add_account(view: View, Form(submitted): Form<AcmeAccountForm>) -> Response {
-    let given = |text: &str| Some(text.trim().replace('\r', "")).filter(|text| !text.is_empty());
     let agree = submitted.agreed.as_deref() == Some(submitted.chosen_directory());
     let request = AddAccount {
         name: submitted.name.trim().to_owned(),
         directory: if submitted.directory == CUSTOM {
             Some(submitted.custom.trim().to_owned())
         } else {
-            given(&submitted.directory)
+            optional_text(&submitted.directory)
         },
         contact: split_values(&submitted.contact),
         agree,
-        eab_kid: given(&submitted.eab_kid),
-        eab_hmac_key: given(&submitted.eab_hmac_key),
-        ca: given(&submitted.ca),
+        eab_kid: optional_text(&submitted.eab_kid),
+        eab_hmac_key: optional_text(&submitted.eab_hmac_key),
+        ca: optional_text(&submitted.ca),
     };
     match view.call(request).await {
         Ok(_) => Redirect::to(ACCOUNTS).into_response(),
@@ -81,6 +80,11 @@ pub(super) async fn add_account(view: View, Form(submitted): Form<AcmeAccountFor
         }
         Err(error) => render_account_form(&view, &submitted, None, Some(&error)),
     }
+}
+
+/// Returns the trimmed text of an input without carriage returns, or `None` if it is blank.
+fn optional_text(text: &str) -> Option<String> {
+    non_empty(&text.replace('\r', ""))
 }
 
 pub(super) async fn show_account_form(view: View) -> Response {
@@ -117,31 +121,24 @@ pub(super) async fn show_action_confirmation(
     Path((name, account_action)): Path<(String, AcmeAccountAction)>,
 ) -> Response {
     let labels = &view.messages().certs;
-    let (title, means) = match account_action {
+    let (title, explanation) = match account_action {
         AcmeAccountAction::Update | AcmeAccountAction::Rollover => {
-            return match view
-                .visible_items(ListAccounts {})
-                .await
-                .iter()
-                .find(|account| account.name == name)
-            {
-                Some(account) => {
-                    render_form_page(&view, &name, None, &render_account_panel(&view, account))
-                }
-                None => Redirect::to(ACCOUNTS).into_response(),
+            let accounts = view.visible_items(ListAccounts {}).await;
+            let Some(account) = accounts.iter().find(|account| account.name == name) else {
+                return Redirect::to(ACCOUNTS).into_response();
             };
+            return render_form_page(&view, &name, &render_account_panel(&view, account));
         }
         AcmeAccountAction::Deactivate => (labels.deactivate_named, labels.deactivate_means),
         AcmeAccountAction::Remove => (labels.remove_named, labels.remove_account_means),
     };
-    let means = html! { p { (means) } };
-    CertConfirmation {
-        title: title(&name),
-        explanation: means,
-        action: &view.current_url,
-        back: ACCOUNTS,
-    }
-    .render_page(&view)
+    render_confirmation(
+        &view,
+        &title(&name),
+        &html! { p { (explanation) } },
+        &view.current_url,
+        ACCOUNTS,
+    )
 }
 
 async fn render_accounts_page(view: &View, error: Option<&ApiError>) -> Response {
@@ -150,7 +147,7 @@ async fn render_accounts_page(view: &View, error: Option<&ApiError>) -> Response
     view.sort_rows(&mut accounts, |account, column| {
         Some(SortKey::text(if column == "directory" { &account.directory } else { &account.name }))
     });
-    let may_not = view.render_denied_notice(modify_privilege(""));
+    let denial = view.render_denied_notice(modify_privilege(""));
     let columns = [
         Column::new("name", labels.name),
         Column::new("directory", labels.directory),
@@ -174,7 +171,7 @@ async fn render_accounts_page(view: &View, error: Option<&ApiError>) -> Response
                                 td { a href={ (CERTS) "?q=account:" (url_encoded(&account.name, false)) } { ((labels.count)(account.certs.len())) } }
                                 td { (render_account_state(view, account)) }
                                 td.do {
-                                    @if may_not.is_none() {
+                                    @if denial.is_none() {
                                         a.btn.quiet.s-btn href={ (path) "/update" } { (view.messages().lists.edit) }
                                         a.btn.quiet.s-btn href={ (path) "/remove" } { (view.messages().lists.remove) }
                                     }
@@ -184,10 +181,10 @@ async fn render_accounts_page(view: &View, error: Option<&ApiError>) -> Response
                     }
                 }
             }
-            @if let Some(why) = &may_not { div.foot { (why) } }
+            @if let Some(why) = &denial { div.foot { (why) } }
         }
     };
-    let add = html! { @if may_not.is_none() { a.btn.primary href=(FORM) { (Icon::PLUS) (view.messages().forms.add) } } };
+    let add = html! { @if denial.is_none() { a.btn.primary href=(FORM) { (Icon::PLUS) (view.messages().forms.add) } } };
     render_certs_tab(view, ACCOUNTS, error, &add, &content)
 }
 
@@ -299,23 +296,29 @@ fn render_account_form(
                     }))
                 }
             }
-            @if let Some(terms) = terms {
-                div.body #terms {
-                    p role="alert" { b { (labels.accept_terms) } }
-                    @match terms.split_whitespace().find(|word| word.starts_with("https://")) {
-                        Some(url) => {
-                            @let url = url.trim_end_matches([',', '.', ':', ';', ')']);
-                            p { a.break href=(url) target="_blank" rel="noreferrer" { (url) } }
-                        }
-                        None => (render_error_paragraph(view, Some(terms))),
-                    }
-                    label.check { input type="checkbox" name="agreed" value=(submitted.chosen_directory()) required autofocus; span { (labels.agree) } }
-                }
-            }
+            @if let Some(terms) = terms { (render_terms(view, terms, submitted.chosen_directory())) }
             div.foot { button.btn.primary { (labels.add_account) } a.btn href=(ACCOUNTS) { (view.messages().shell.cancel) } }
         }
     };
-    with_error_status(rejection, render_form_page(view, labels.add_account, None, &form))
+    with_error_status(rejection, render_form_page(view, labels.add_account, &form))
+}
+
+/// Renders the link to the terms of service of a directory's CA, and the checkbox that accepts them.
+fn render_terms(view: &View, terms: &str, directory: &str) -> Markup {
+    let labels = &view.messages().certs;
+    html! {
+        div.body #terms {
+            p role="alert" { b { (labels.accept_terms) } }
+            @match terms.split_whitespace().find(|word| word.starts_with("https://")) {
+                Some(url) => {
+                    @let url = url.trim_end_matches([',', '.', ':', ';', ')']);
+                    p { a.break href=(url) target="_blank" rel="noreferrer" { (url) } }
+                }
+                None => (render_error_paragraph(view, Some(terms))),
+            }
+            label.check { input type="checkbox" name="agreed" value=(directory) required autofocus; span { (labels.agree) } }
+        }
+    }
 }
 
 fn directory_title(name: &str) -> &str {

@@ -9,8 +9,8 @@ use peerage_api::{ApiError, ErrorCode};
 use serde::Deserialize;
 
 use super::status::render_relative_time;
-use super::{CA, CertConfirmation, modify_privilege, render_certs_tab, split_values};
-use crate::page::{render_checkbox, render_field};
+use super::{CA, modify_privilege, render_certs_tab, render_confirmation, split_values};
+use crate::page::{render_checkbox, render_field, try_page};
 use crate::view::View;
 
 pub(super) const FINISH: &str = "/ca/finish";
@@ -20,7 +20,8 @@ pub(super) const ROOTS: &str = "/ca/root.crt";
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct CaForm {
-    deed: CaAction,
+    #[serde(rename = "deed")]
+    action: CaAction,
     permit: String,
     unconstrained: bool,
     force: bool,
@@ -40,7 +41,7 @@ pub(super) async fn show_ca(view: View) -> Response {
 }
 
 pub(super) async fn run_ca_action(view: View, Form(submitted): Form<CaForm>) -> Response {
-    let CaForm { deed: action, unconstrained, force, .. } = submitted;
+    let CaForm { action, unconstrained, force, .. } = submitted;
     let permit = split_values(&submitted.permit);
     let changed = match action {
         CaAction::Init => view.call(InitCa { permit, unconstrained }).await,
@@ -55,13 +56,12 @@ pub(super) async fn run_ca_action(view: View, Form(submitted): Form<CaForm>) -> 
 pub(super) async fn show_finish_rotation_confirmation(view: View) -> Response {
     let labels = &view.messages().certs;
     let behind = view.call(GetCa {}).await.map(|ca| ca.behind).unwrap_or_default();
-    let means = html! {
+    let explanation = html! {
         p { (labels.finish_means) }
         @if !behind.is_empty() { (render_checkbox("force", labels.force, &behind.join(", "), false)) }
         input type="hidden" name="deed" value="finish";
     };
-    CertConfirmation { title: labels.finish.to_owned(), explanation: means, action: CA, back: CA }
-        .render_page(&view)
+    render_confirmation(&view, labels.finish, &explanation, CA, CA)
 }
 
 pub(super) async fn download_root_certificates(view: View) -> Response {
@@ -69,10 +69,8 @@ pub(super) async fn download_root_certificates(view: View) -> Response {
         (CONTENT_TYPE, "application/x-pem-file"),
         (CONTENT_DISPOSITION, "attachment; filename=\"peerage-root.crt\""),
     ];
-    match view.call(GetCa {}).await {
-        Ok(ca) => (headers, ca.pem).into_response(),
-        Err(error) => view.render_error_page(&error),
-    }
+    let ca = try_page!(view, view.call(GetCa {}).await);
+    (headers, ca.pem).into_response()
 }
 
 /// Renders a prompt to start or finish a rotation of the CA's root, if one is needed. Shown in the
@@ -83,7 +81,7 @@ pub(super) fn render_rotation_prompt(view: &View, ca: &Ca) -> Option<Markup> {
     let state = match ca.known_to.as_slice() {
         [] if is_rotating => labels.rotating.to_owned(),
         [] => return None,
-        gone => (labels.known_to)(&gone.join(", ")),
+        former_members => (labels.known_to)(&former_members.join(", ")),
     };
     Some(html! {
         i.g.warn aria-hidden="true" {}
@@ -94,7 +92,7 @@ pub(super) fn render_rotation_prompt(view: &View, ca: &Ca) -> Option<Markup> {
 async fn render_ca_page(view: &View, submitted: &CaForm, error: Option<&ApiError>) -> Response {
     let content = match view.call(GetCa {}).await {
         Ok(ca) => html! {
-            @if let Some(task) = render_rotation_prompt(view, &ca) { div.notice.warned { (task) } }
+            @if let Some(prompt) = render_rotation_prompt(view, &ca) { div.notice.warned { (prompt) } }
             div.grid { (render_roots_panel(view, &ca)) (render_rotation_form(view, &ca, submitted)) }
         },
         Err(missing) if missing.code == ErrorCode::NotFound => {
@@ -107,18 +105,18 @@ async fn render_ca_page(view: &View, submitted: &CaForm, error: Option<&ApiError
 
 fn render_create_ca_form(view: &View, submitted: &CaForm) -> Markup {
     let labels = &view.messages().certs;
-    let may_not = view.render_denied_notice(modify_privilege(""));
+    let denial = view.render_denied_notice(modify_privilege(""));
     html! {
         form.panel.page-narrow method="post" action=(CA) {
             header { h2 { (labels.no_ca) } }
             div.body {
                 p { (labels.no_ca_how) }
-                @if may_not.is_none() {
+                @if denial.is_none() {
                     (render_permitted_names_field(view, submitted))
                     (render_checkbox("unconstrained", labels.unconstrained, labels.unconstrained_means, submitted.unconstrained))
                 }
             }
-            div.foot { @if let Some(why) = may_not { (why) } @else { button.btn.primary { (labels.init) } } }
+            div.foot { @if let Some(why) = denial { (why) } @else { button.btn.primary { (labels.init) } } }
         }
     }
 }
@@ -147,17 +145,17 @@ fn render_roots_panel(view: &View, ca: &Ca) -> Markup {
 
 fn render_rotation_form(view: &View, ca: &Ca, submitted: &CaForm) -> Markup {
     let labels = &view.messages().certs;
-    let may_not = view.render_denied_notice(modify_privilege(""));
+    let denial = view.render_denied_notice(modify_privilege(""));
     let is_rotating = ca.awaits_finish();
     html! {
         form.panel.w5 method="post" action=(CA) {
             header { h2 { (labels.rotation) } }
             div.body {
                 p { (labels.rotate_means) }
-                @if may_not.is_none() && !is_rotating && !ca.permitted.is_empty() { (render_permitted_names_field(view, submitted)) }
+                @if denial.is_none() && !is_rotating && !ca.permitted.is_empty() { (render_permitted_names_field(view, submitted)) }
             }
             div.foot {
-                @if let Some(why) = may_not { (why) }
+                @if let Some(why) = denial { (why) }
                 @else if is_rotating { a.btn.danger href=(FINISH) { (labels.finish) "…" } }
                 @else { button.btn name="deed" value="rotate" { (labels.rotate) } }
             }

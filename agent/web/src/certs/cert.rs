@@ -17,10 +17,9 @@ use super::status::{
     render_preflight_results, render_relative_time, render_state_badge, string_field,
 };
 use super::{
-    CERTS, CertConfirmation, TOPIC, edit, item_path, modify_privilege, render_breadcrumbs,
+    CERTS, TOPIC, edit, item_path, modify_privilege, render_breadcrumbs, render_confirmation,
 };
-use crate::page::with_inline_code;
-use crate::page::{render_field, with_error_status};
+use crate::page::{render_field, render_warning, try_page, with_error_status, with_inline_code};
 use crate::view::View;
 
 /// Maximum number of nodes listed on a certificate's page. Nodes that lack the certificate are
@@ -78,29 +77,21 @@ pub(super) async fn show_action_confirmation(
     view: View,
     Path((name, cert_action)): Path<(String, CertAction)>,
 ) -> Response {
-    let cert = match view.call(GetCert { name }).await {
-        Ok(cert) => cert,
-        Err(error) => return view.render_error_page(&error),
-    };
+    let cert = try_page!(view, view.call(GetCert { name }).await);
     let labels = &view.messages().certs;
     let back = &item_path(CERTS, &cert.name);
-    let (title, means) = match cert_action {
+    let (title, explanation) = match cert_action {
         CertAction::Order | CertAction::Renew => return Redirect::to(back).into_response(),
         CertAction::Revoke => (labels.revoke_named, render_revocation_fields(&view, &cert)),
         CertAction::Remove => (labels.remove_named, html! { p { (labels.remove_means) } }),
     };
-    CertConfirmation {
-        title: title(&cert.name),
-        explanation: means,
-        action: &view.current_url,
-        back,
-    }
-    .render_page(&view)
+    render_confirmation(&view, &title(&cert.name), &explanation, &view.current_url, back)
 }
 
 fn render_revocation_fields(view: &View, cert: &Cert) -> Markup {
     let labels = &view.messages().certs;
-    let mut nodes: Vec<_> = cert.instances.iter().filter_map(|one| one.node.as_ref()).collect();
+    let mut nodes: Vec<_> =
+        cert.instances.iter().filter_map(|instance| instance.node.as_ref()).collect();
     nodes.sort();
     html! {
         p { (labels.revoke_means) }
@@ -130,9 +121,9 @@ async fn render_cert_page(
     };
     let chosen = cert.instances.iter().find(|instance| instance.node.as_deref() == Some(on));
     let shown = chosen.or(cert.instances.first());
-    let may_not = view.render_denied_notice(modify_privilege(&cert.name));
-    let is_shown_at_step =
-        shown.is_some_and(|one| one.why == cert.why && one.step < Some(Step::Deployed));
+    let denial = view.render_denied_notice(modify_privilege(&cert.name));
+    let is_shown_at_step = shown
+        .is_some_and(|instance| instance.why == cert.why && instance.step < Some(Step::Deployed));
     let content = html! {
         (render_breadcrumbs(view))
         header.head {
@@ -140,20 +131,20 @@ async fn render_cert_page(
                 h1.break { (cert.name) }
                 ul.facts { li { (render_state_badge(view, cert.state)) } li { (issuer_label(view, &cert)) } li.break { (format_cert_names(&cert)) } }
             }
-            @if may_not.is_none() { (render_action_buttons(view, &cert)) }
+            @if denial.is_none() { (render_action_buttons(view, &cert)) }
         }
         div.stack {
             @if let Some(error) = error {
                 (view.render_error(error))
             } @else if cert.why.is_some() && !is_shown_at_step {
-                div.notice.warned { i.g.warn aria-hidden="true" {} div { (render_error_paragraph(view, cert.why.as_deref())) } }
+                (render_warning(html! { (render_error_paragraph(view, cert.why.as_deref())) }))
             }
             @if let Some(instance) = shown {
                 div.grid.even { (render_order_panel(view, &cert, instance)) (render_leaf_cert_panel(view, &cert, instance)) }
                 @if !instance.findings.is_empty() { (render_preflight_results(view, &instance.findings)) }
                 (render_nodes_panel(view, &cert))
             }
-            @if let Some(why) = may_not { (why) }
+            @if let Some(why) = denial { (why) }
         }
     };
     with_error_status(error, view.page_with_sidebar(&cert.name, TOPIC, None, &content))
@@ -221,9 +212,10 @@ fn render_leaf_cert_panel(view: &View, cert: &Cert, instance: &CertInstance) -> 
 
 fn render_nodes_panel(view: &View, cert: &Cert) -> Markup {
     let labels = &view.messages().certs;
-    let rows =
-        cert.instances.iter().flat_map(|one| one.deployments.iter().map(move |on| (one, on)));
-    let mut rows: Vec<_> = rows.collect();
+    let mut rows = Vec::new();
+    for instance in &cert.instances {
+        rows.extend(instance.deployments.iter().map(|deployment| (instance, deployment)));
+    }
     rows.sort_by_key(|&(instance, on)| (on.done, instance.state, &on.node));
     html! {
         section.panel #served {
@@ -233,14 +225,14 @@ fn render_nodes_panel(view: &View, cert: &Cert) -> Markup {
                 thead { tr { th { (labels.node) } th { (labels.state) } th { (labels.serial) } } }
                 tbody data-calm {
                     @for (instance, on) in rows.iter().take(NODES_MAX) {
-                        @let is_own = instance.node.is_some();
+                        @let is_per_node = instance.node.is_some();
                         tr data-key=(on.node) {
                             td.lead-c {
-                                @if is_own { a href={ (item_path(CERTS, &cert.name)) "?on=" (on.node) } { b { (on.node) } } }
+                                @if is_per_node { a href={ (item_path(CERTS, &cert.name)) "?on=" (on.node) } { b { (on.node) } } }
                                 @else { b { (on.node) } }
                             }
                             td {
-                                @if on.done && !is_own && !cert.is_unused() { span.s.pass { (labels.deployed) } }
+                                @if on.done && !is_per_node && !cert.is_unused() { span.s.pass { (labels.deployed) } }
                                 @else { (render_state_badge(view, instance.state)) }
                             }
                             td data-th=(labels.serial) { code.break { (on.serial.as_deref().unwrap_or_default()) } }

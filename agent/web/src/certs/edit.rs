@@ -14,7 +14,7 @@ use super::submission::{CertEditQuery, section_of};
 use super::{ACCOUNTS, CA, CERTS, PLUGINS, item_path, modify_privilege};
 use crate::menu::Page;
 use crate::view::View;
-use crate::widgets::form::{Button, Draft, FormErrors, FormPage, render_changes};
+use crate::widgets::form::{Button, Draft, FormErrors, FormPage, FormStep, render_changes};
 
 pub(super) const PATH: &str = "/edit-cert";
 
@@ -23,9 +23,8 @@ pub(super) async fn show_cert_form(view: View, Query(subject): Query<CertEditQue
         None => {
             let kind = subject.kind.as_deref().filter(|kind| *kind == "internal").unwrap_or("acme");
             // Only a user who manages all certificates may replace that of the web UI.
-            let web = view
-                .is_allowed(modify_privilege(""))
-                .then(|| ("web".to_owned(), "true".to_owned()));
+            let may_replace_web = view.is_allowed(modify_privilege(""));
+            let web = may_replace_web.then(|| ("web".to_owned(), "true".to_owned()));
             Draft::blank(section_of(ROOT), Some(kind), web.as_slice())
         }
         Some(name) => match view.call(GetCert { name }).await {
@@ -45,25 +44,26 @@ pub(super) async fn handle_cert_form(
     let name = draft.id.clone();
     let current =
         view.call(GetCert { name: name.clone() }).await.map(|cert| cert.fields).unwrap_or_default();
+    if button == Button::Edit {
+        return page.render(&view, &draft, &FormErrors::default()).await;
+    }
     let changes = draft.changes(&current);
-    let errors = match button {
-        Button::Edit => FormErrors::default(),
-        _ => FormErrors::check(&view, &draft, &changes, &current),
-    };
-    if button == Button::Edit || !errors.is_empty() {
+    let errors = FormErrors::check(&view, &draft, &changes, &current);
+    if !errors.is_empty() {
         return page.render(&view, &draft, &errors).await;
     }
+
     let mut fields = changes.set.clone();
     let unset = changes.unset.clone();
     let outcome = if button == Button::Save && !draft.has_overtaken(&changes, &current) {
-        view.call(SetCert { name, fields, unset })
-            .await
-            .map(|cert| Redirect::to(&item_path(CERTS, &cert.name)).into_response())
+        let saved = view.call(SetCert { name, fields, unset }).await;
+        saved.map(|cert| Redirect::to(&item_path(CERTS, &cert.name)).into_response())
     } else {
         fields.extend(unset.into_iter().map(|field| (field, serde_json::Value::Null)));
         view.call(PlanCert { name, fields, count: None }).await.map(|plan| {
             let changes = render_changes(&view, &mut draft, &changes, &current);
-            page.render_around(&view, &draft, true, &render_plan_panel(&view, &changes, &plan))
+            let review = render_plan_panel(&view, &changes, &plan);
+            page.render_around(&view, &draft, FormStep::Review, &review)
         })
     };
     match outcome {
@@ -77,7 +77,7 @@ async fn form_page(view: &View, draft: &Draft) -> FormPage {
     let labels = &view.messages().certs;
     let mut page = FormPage::new(Page::Certs, PATH, CERTS);
     let lacking = match draft.type_name {
-        _ if view.denial_reason(modify_privilege("")).is_some() => None,
+        _ if !view.is_allowed(modify_privilege("")) => None,
         Some("acme") if view.visible_items(ListAccounts {}).await.is_empty() => {
             Some((labels.needs_account, ACCOUNTS, labels.accounts))
         }

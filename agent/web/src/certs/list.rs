@@ -54,7 +54,7 @@ pub(crate) struct CertAlerts {
 
 impl CertAlerts {
     pub(crate) async fn collect_alerts(view: &View, certs: &[Cert]) -> Self {
-        let task =
+        let rotation =
             view.call(GetCa {}).await.ok().and_then(|ca| ca::render_rotation_prompt(view, &ca));
         let labels = &view.messages().certs;
         let look_at = view.messages().summary.look_at;
@@ -62,8 +62,8 @@ impl CertAlerts {
             certs.iter().filter(|cert| cert.state.needs_attention() || cert.ends_soon).collect();
         urgent.sort_by_key(|cert| cert.state);
         let items = html! {
-            @if let Some(task) = &task {
-                li { (task) div.acts { a.btn.quiet.s-btn href=(CA) { (labels.ca) } } }
+            @if let Some(rotation) = &rotation {
+                li { (rotation) div.acts { a.btn.quiet.s-btn href=(CA) { (labels.ca) } } }
             }
             @for cert in urgent.iter().take(INBOX_ROWS) {
                 @let (class, word) = match cert.state.needs_attention() {
@@ -88,11 +88,10 @@ impl CertAlerts {
                 }
             }
         };
-        let errors = urgent
-            .iter()
-            .filter(|cert| matches!(cert.state, CertState::Expired | CertState::Failing))
-            .count();
-        Self { errors, count: urgent.len() + usize::from(task.is_some()), items }
+        let states = urgent.iter().map(|cert| cert.state);
+        let errors =
+            states.filter(|state| matches!(state, CertState::Expired | CertState::Failing)).count();
+        Self { errors, count: urgent.len() + usize::from(rotation.is_some()), items }
     }
 }
 
@@ -100,8 +99,8 @@ pub(super) async fn show_cert_list(view: View, Query(query): Query<CertListQuery
     let certs = view.visible_items(ListCerts {}).await;
     let labels = &view.messages().certs;
     let inbox = CertAlerts::collect_alerts(&view, &certs).await;
-    let may_not = view.render_denied_notice(Privilege::CertModify.on(Resource::Anywhere));
-    let add = html! { @if may_not.is_none() { (render_add_menu(&view, &render_type_links(&view, section_of(ROOT), ""))) } };
+    let denial = view.render_denied_notice(Privilege::CertModify.on(Resource::Anywhere));
+    let add = html! { @if denial.is_none() { (render_add_menu(&view, &render_type_links(&view, section_of(ROOT), ""))) } };
     let content = html! {
         @if inbox.count > 0 {
             section.panel #inbox {
@@ -112,13 +111,13 @@ pub(super) async fn show_cert_list(view: View, Query(query): Query<CertListQuery
         section.panel #all {
             @if certs.is_empty() {
                 div.nil {
-                    @if view.denial_reason(Privilege::CertAudit.on(Resource::Cert(""))).is_some() { h2 { (view.messages().settings.none_visible) } }
+                    @if !view.is_allowed(Privilege::CertAudit.on(Resource::Cert(""))) { h2 { (view.messages().settings.none_visible) } }
                     @else { h2 { (labels.no_certs) } p { (with_inline_code(labels.no_certs_how)) } }
                 }
             } @else {
                 (render_paginated_table(&view, &certs, &query))
             }
-            @if let Some(why) = may_not { div.foot { (why) } }
+            @if let Some(why) = denial { div.foot { (why) } }
         }
     };
     render_certs_tab(&view, CERTS, None, &add, &content)
@@ -126,7 +125,7 @@ pub(super) async fn show_cert_list(view: View, Query(query): Query<CertListQuery
 
 fn render_paginated_table(view: &View, certs: &[Cert], query: &CertListQuery) -> Markup {
     let labels = &view.messages().certs;
-    let of_lists = &view.messages().nodes;
+    let list_labels = &view.messages().nodes;
     let filter = Filter::parse(&query.q, &KEYS);
     let mut matching: Vec<_> = certs.iter().filter(|cert| matches_filter(&filter, cert)).collect();
     view.sort_rows(&mut matching, |cert, column| {
@@ -137,34 +136,39 @@ fn render_paginated_table(view: &View, certs: &[Cert], query: &CertListQuery) ->
             _ => SortKey::text(&cert.name),
         })
     });
-    let last = matching.len().saturating_sub(1) / PAGE_ROWS;
-    let page = query.page.min(last);
+    let last_page = matching.len().saturating_sub(1) / PAGE_ROWS;
+    let page = query.page.min(last_page);
+    let columns = [
+        Column::new("name", labels.cert),
+        Column::new("state", labels.state),
+        Column::new("expires", labels.ends),
+        Column::new("", labels.next_order),
+        Column::new("", labels.served_by),
+        Column::new("issuer", labels.issuer),
+        Column::actions(view),
+    ];
     html! {
         form.tools role="search" {
             div.query {
                 input type="search" name="q" value=(query.q) placeholder="example.org state:failing"
                     aria-label=(labels.filter) spellcheck="false";
             }
-            button.btn { (of_lists.apply) }
-            span role="status" { ((of_lists.matching)(matching.len(), certs.len())) }
+            button.btn { (list_labels.apply) }
+            span role="status" { ((list_labels.matching)(matching.len(), certs.len())) }
         }
         @if let Some(rows) = matching.chunks(PAGE_ROWS).nth(page) {
             table.cards.rows {
-                thead {
-                    tr {
-                        (view.render_headings(&[Column::new("name", labels.cert), Column::new("state", labels.state), Column::new("expires", labels.ends), Column::new("", labels.next_order), Column::new("", labels.served_by), Column::new("issuer", labels.issuer), Column::actions(view)]))
-                    }
-                }
+                thead { tr { (view.render_headings(&columns)) } }
                 tbody data-calm { @for cert in rows { (render_cert_row(view, cert)) } }
             }
         } @else {
-            div.nil { h2 { (labels.none_fits) } a.btn href=(CERTS) { (of_lists.take_off) } }
+            div.nil { h2 { (labels.none_fits) } a.btn href=(CERTS) { (list_labels.take_off) } }
         }
-        @if last > 0 {
+        @if last_page > 0 {
             div.foot {
                 @if page > 0 { a.btn rel="prev" href=(view.url_with_number("page", page - 1)) { (labels.previous) } }
-                span.soft { (page + 1) " / " (last + 1) }
-                @if page < last { a.btn rel="next" href=(view.url_with_number("page", page + 1)) { (labels.next) } }
+                span.soft { (page + 1) " / " (last_page + 1) }
+                @if page < last_page { a.btn rel="next" href=(view.url_with_number("page", page + 1)) { (labels.next) } }
             }
         }
     }

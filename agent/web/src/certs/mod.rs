@@ -113,36 +113,31 @@ fn render_breadcrumbs(view: &View) -> Markup {
 }
 
 /// Renders a page that contains a single form.
-fn render_form_page(view: &View, title: &str, error: Option<&ApiError>, form: &Markup) -> Response {
+fn render_form_page(view: &View, title: &str, form: &Markup) -> Response {
     let content = html! {
         (render_breadcrumbs(view))
         header.head { h1.break { (title) } }
-        div.stack.page-narrow { @if let Some(error) = error { (view.render_error(error)) } (form) }
+        div.stack.page-narrow { (form) }
     };
-    with_error_status(error, view.page_with_sidebar(title, TOPIC, None, &content))
+    view.page_with_sidebar(title, TOPIC, None, &content)
 }
 
-/// A confirmation page for an irreversible action.
-struct CertConfirmation<'d> {
-    title: String,
-    explanation: Markup,
-    /// The URL that the form posts to.
-    action: &'d str,
-    /// The URL of the Cancel button.
-    back: &'d str,
-}
-
-impl CertConfirmation<'_> {
-    fn render_page(&self, view: &View) -> Response {
-        let form = html! {
-            form.panel method="post" action=(self.action) {
-                div.body { (self.explanation) }
-                div.foot {
-                    button.btn.danger.primary { (self.title) }
-                    a.btn href=(self.back) autofocus { (view.messages().shell.cancel) }
-                }
+/// Renders the page that confirms an irreversible action. Its form posts to `action_url`.
+fn render_confirmation(
+    view: &View,
+    title: &str,
+    explanation: &Markup,
+    action_url: &str,
+    cancel_url: &str,
+) -> Response {
+    let form = html! {
+        form.panel method="post" action=(action_url) {
+            div.body { (explanation) }
+            div.foot {
+                button.btn.danger.primary { (title) }
+                a.btn href=(cancel_url) autofocus { (view.messages().shell.cancel) }
             }
-        };
-        render_form_page(view, &self.title, None, &form)
-    }
+        }
+    };
+    render_form_page(view, title, &form)
 }

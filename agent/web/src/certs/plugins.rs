@@ -11,13 +11,13 @@ use peerage_certs_proto::{DnsProvider, PLUGINS as ROOT};
 use super::provider::{self, find_plugin};
 use super::status::render_preflight_results;
 use super::submission::{CertEditQuery, section_of};
-use super::{CERTS, CertConfirmation, PLUGINS, item_path, modify_privilege, render_certs_tab};
+use super::{CERTS, PLUGINS, item_path, modify_privilege, render_certs_tab, render_confirmation};
 use crate::menu::Page;
 use crate::page::render_validation_error;
 use crate::settings::lists::{render_add_menu, render_type_links};
 use crate::view::View;
 use crate::widgets::form::{
-    Button, Draft, FormErrors, FormPage, render_review, render_summary, type_label,
+    Button, Draft, FormErrors, FormPage, FormStep, render_review, render_summary, type_label,
 };
 use crate::widgets::input::Input;
 use crate::widgets::layout::Confirmation;
@@ -57,23 +57,14 @@ pub(super) async fn show_plugin_form(view: View, Query(subject): Query<CertEditQ
         None => Draft::blank(section, subject.kind.as_deref(), &[]),
         Some(name) => match find_plugin(&view, name).await {
             Some(plugin) => Draft::editing(section, name, &plugin.fields),
-            None => {
-                return view.render_error_page(&ApiError::new(
-                    ErrorCode::NotFound,
-                    "there is no such plugin",
-                ));
-            }
+            None => return view.render_not_found("there is no such plugin"),
         },
     };
-    match draft.type_name {
-        None => page.render_around(
-            &view,
-            &draft,
-            false,
-            &html! { div.panel.body.type-links { (render_plugin_types(&view)) } },
-        ),
-        Some(_) => page.render(&view, &draft, &FormErrors::default()).await,
+    if draft.type_name.is_none() {
+        let types = html! { div.panel.body.type-links { (render_plugin_types(&view)) } };
+        return page.render_around(&view, &draft, FormStep::Input, &types);
     }
+    page.render(&view, &draft, &FormErrors::default()).await
 }
 
 fn render_plugin_types(view: &View) -> Markup {
@@ -89,58 +80,49 @@ pub(super) async fn save_plugin(view: View, Form(pairs): Form<Vec<(String, Strin
     let current =
         find_plugin(&view, &draft.id).await.map(|plugin| plugin.fields).unwrap_or_default();
     let changes = draft.changes(&current);
-    let mut errors = FormErrors::check(&view, &draft, &changes, &current);
-    if errors.is_empty() && (button == Button::Review || draft.has_overtaken(&changes, &current)) {
+    let errors = FormErrors::check(&view, &draft, &changes, &current);
+    if !errors.is_empty() {
+        return page.render(&view, &draft, &errors).await;
+    }
+    if button == Button::Review || draft.has_overtaken(&changes, &current) {
         let review = render_review(&view, FORM, &mut draft, &changes, &current, false);
-        return page.render_around(&view, &draft, true, &review);
+        return page.render_around(&view, &draft, FormStep::Review, &review);
     }
-    if errors.is_empty() {
-        match view
-            .call(SetPlugin { name: draft.id.clone(), fields: changes.set, unset: changes.unset })
-            .await
-        {
-            Ok(_) => return Redirect::to(PLUGINS).into_response(),
-            Err(error) => errors = FormErrors::rejected(&draft, error),
-        }
+
+    let request = SetPlugin { name: draft.id.clone(), fields: changes.set, unset: changes.unset };
+    match view.call(request).await {
+        Ok(_) => Redirect::to(PLUGINS).into_response(),
+        Err(error) => page.render(&view, &draft, &FormErrors::rejected(&draft, error)).await,
     }
-    page.render(&view, &draft, &errors).await
 }
 
 pub(super) async fn show_removal_confirmation(view: View, Path(name): Path<String>) -> Response {
     let labels = &view.messages().certs;
     let title = (labels.remove_named)(&name);
-    let means = html! { p { (labels.remove_plugin_means) } };
-    CertConfirmation { title, explanation: means, action: &view.current_url, back: PLUGINS }
-        .render_page(&view)
+    let explanation = html! { p { (labels.remove_plugin_means) } };
+    render_confirmation(&view, &title, &explanation, &view.current_url, PLUGINS)
 }
 
 pub(super) async fn remove_plugin(view: View, Path(name): Path<String>) -> Response {
-    match view.call(RemovePlugin { name }).await {
-        Ok(_) => Redirect::to(PLUGINS).into_response(),
+    let error = match view.call(RemovePlugin { name }).await {
+        Ok(_) => return Redirect::to(PLUGINS).into_response(),
         // The API's hint is for the CLI.
         Err(error) if error.code == ErrorCode::NeedsForce => {
-            render_plugins_page(
-                &view,
-                Some(&error.hint("change or remove those first")),
-                &Markup::default(),
-            )
-            .await
+            error.hint("change or remove those first")
         }
-        Err(error) => render_plugins_page(&view, Some(&error), &Markup::default()).await,
-    }
+        Err(error) => error,
+    };
+    render_plugins_page(&view, Some(&error), &Markup::default()).await
 }
 
 async fn render_plugins_page(view: &View, error: Option<&ApiError>, result: &Markup) -> Response {
     let mut plugins = view.visible_items(ListPlugins {}).await;
     let labels = &view.messages().certs;
     view.sort_rows(&mut plugins, |plugin, column| {
-        Some(SortKey::text(if column == "type" {
-            describe_type(view, plugin)
-        } else {
-            &plugin.name
-        }))
+        let text = if column == "type" { describe_type(view, plugin) } else { &plugin.name };
+        Some(SortKey::text(text))
     });
-    let may_not = view.render_denied_notice(modify_privilege(""));
+    let denial = view.render_denied_notice(modify_privilege(""));
     let columns = [
         Column::new("name", labels.name),
         Column::new("type", labels.kind),
@@ -156,14 +138,14 @@ async fn render_plugins_page(view: &View, error: Option<&ApiError>, result: &Mar
             } @else {
                 table.list.cards {
                     thead { tr { (view.render_headings(&columns)) } }
-                    tbody { @for plugin in &plugins { (render_plugin_row(view, plugin, may_not.is_none())) } }
+                    tbody { @for plugin in &plugins { (render_plugin_row(view, plugin, denial.is_none())) } }
                 }
             }
-            @if let Some(why) = &may_not { div.foot { (why) } }
+            @if let Some(why) = &denial { div.foot { (why) } }
         }
     };
     let add =
-        html! { @if may_not.is_none() { (render_add_menu(view, &render_plugin_types(view))) } };
+        html! { @if denial.is_none() { (render_add_menu(view, &render_plugin_types(view))) } };
     render_certs_tab(view, PLUGINS, error, &add, &content)
 }
 
@@ -175,6 +157,17 @@ fn describe_type<'p>(view: &View, plugin: &'p AcmePlugin) -> &'p str {
     let name = plugin.fields.get("type").and_then(|name| name.as_str()).unwrap_or_default();
     built_in_provider(plugin)
         .map_or_else(|| type_label(view, section_of(ROOT), name), |provider| provider.title())
+}
+
+fn render_test_dialog(view: &View, plugin: &str, id: &str) -> Markup {
+    let labels = &view.messages().certs;
+    let input_id = format!("domain-{plugin}");
+    let domain = Input { id: &input_id, ..Input::new("domain", labels.test_with, "") };
+    let body = domain.required().render(view, None);
+    let action = &format!("{}/test", item_path(PLUGINS, plugin));
+    let button = view.messages().lists.test;
+    Confirmation { id, title: labels.test, action, body, button, is_destructive: false }
+        .render(view)
 }
 
 fn render_plugin_row(view: &View, plugin: &AcmePlugin, may_modify: bool) -> Markup {
@@ -196,8 +189,7 @@ fn render_plugin_row(view: &View, plugin: &AcmePlugin, may_modify: bool) -> Mark
                         a.btn.quiet.s-btn href={ (provider::FORM) "/" (built_in.name()) "?name=" (name) } { (labels.replace_credentials) }
                     }
                     a.btn.quiet.s-btn href={ (path) "/remove" } { (view.messages().lists.remove) }
-                    @let body = Input { id: &format!("domain-{}", plugin.name), ..Input::new("domain", labels.test_with, "") }.required().render(view, None);
-                    (Confirmation { id: &dialog, title: labels.test, action: &format!("{path}/test"), body, button: view.messages().lists.test, is_destructive: false }.render(view))
+                    (render_test_dialog(view, &plugin.name, &dialog))
                 }
             }
         }

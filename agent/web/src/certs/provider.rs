@@ -72,7 +72,7 @@ pub(super) async fn find_plugin(view: &View, name: &str) -> Option<AcmePlugin> {
 }
 
 fn unknown_provider(view: &View) -> Response {
-    view.render_error_page(&ApiError::new(ErrorCode::NotFound, "there is no such DNS provider"))
+    view.render_not_found("there is no such DNS provider")
 }
 
 impl ProviderForm {
@@ -95,19 +95,13 @@ impl ProviderForm {
 
     fn render(&self, view: &View, rejection: Option<&ApiError>) -> Response {
         let labels = &view.messages().certs;
-        let field_inputs = Vec::from_iter(
-            self.provider
-                .variables()
-                .iter()
-                .map(|variable| (variable.name, variable.name))
-                .chain([("name", "name")]),
-        );
+        let variables = self.provider.variables();
+        let names = variables.iter().map(|variable| variable.name).chain(["name"]);
+        let field_inputs = Vec::from_iter(names.map(|name| (name, name)));
         let located = rejection.map(|error| FieldError::locate(error, &field_inputs));
         let error = located.as_ref();
         // The first variable is the usual credential, even where there is an alternative to it.
-        let (usual, rare): (Vec<_>, Vec<_>) = self
-            .provider
-            .variables()
+        let (usual, rare): (Vec<_>, Vec<_>) = variables
             .iter()
             .enumerate()
             .partition(|(at, variable)| *at == 0 || variable.is_required);
@@ -132,15 +126,8 @@ impl ProviderForm {
                 }
             }
         };
-        with_error_status(
-            rejection,
-            render_form_page(
-                view,
-                if self.is_new { labels.add_plugin } else { &self.name },
-                None,
-                &content,
-            ),
-        )
+        let title = if self.is_new { labels.add_plugin } else { &self.name };
+        with_error_status(rejection, render_form_page(view, title, &content))
     }
 
     fn render_input(

@@ -3,17 +3,17 @@
 use axum::extract::{Form, Path, Query};
 use axum::response::Response;
 use maud::{Markup, html};
+use peerage_api::cluster::members::Member;
 use peerage_api::settings::audit::{
     AuditEntry, AuditEntryKind, ListAuditEntries, NodeRevertOutcome, RevertNodeChanges,
 };
 use peerage_api::settings::impact::ListImpact;
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ApiResult, ErrorCode, Since, Span, Wait};
-use peerage_server::api::Lazy;
 use serde::Deserialize;
 
 use super::node::render_member_header;
-use crate::page::{render_panel, with_error_status};
+use crate::page::{render_panel, try_page, with_error_status};
 use crate::settings::document_url;
 use crate::settings::impact::{read_states, render_impact};
 use crate::view::View;
@@ -51,10 +51,8 @@ pub(crate) async fn show_audit_log(
     Path(node): Path<String>,
     Query(query): Query<AuditLogQuery>,
 ) -> Response {
-    match query.parse_since() {
-        Ok(since) => render_audit_page(&view, &node, since, None).await,
-        Err(error) => view.render_error_page(&error),
-    }
+    let since = try_page!(view, query.parse_since());
+    render_audit_page(&view, &node, since, None).await
 }
 
 /// Reverts the node's changes and shows the result.
@@ -63,35 +61,30 @@ pub(crate) async fn revert_node_changes(
     Path(node): Path<String>,
     Form(query): Form<AuditLogQuery>,
 ) -> Response {
-    let since = match query.parse_since() {
-        Ok(since) => since,
-        Err(error) => return view.render_error_page(&error),
-    };
+    let since = try_page!(view, query.parse_since());
+    // The impact is the difference that the revert makes, so read the settings before and after it.
     let before = read_states(&view, None).await;
     let outcome = view.call(revert_request(&node, since, false)).await;
     let request = ListImpact::between(&before, &read_states(&view, None).await);
     let impact = render_impact(&view, request).await;
-    match outcome {
-        Ok(outcome) => {
-            let member = match view.find_member(&node) {
-                Ok(member) => member,
-                Err(error) => return view.render_error_page(&error),
-            };
-            let title = (view.messages().audit.taken)(&member.name);
-            let content = html! {
-                (render_member_header(&view, member, &Markup::default()))
-                div.stack {
-                    (impact)
-                    section.panel {
-                        header { h2 { (title) } }
-                        div.body { (render_revert_summary(&view, &outcome)) (view.render_replication_status()) p.soft { (view.messages().audit.undo) } }
-                    }
-                }
-            };
-            view.page_with_sidebar(&title, "nodes", Some(&member.id), &content)
+    let outcome = match outcome {
+        Ok(outcome) => outcome,
+        Err(error) => return render_audit_page(&view, &node, since, Some(&error)).await,
+    };
+
+    let member = try_page!(view, view.find_member(&node));
+    let title = (view.messages().audit.taken)(&member.name);
+    let content = html! {
+        (render_member_header(&view, member, &Markup::default()))
+        div.stack {
+            (impact)
+            section.panel {
+                header { h2 { (title) } }
+                div.body { (render_revert_summary(&view, &outcome)) (view.render_replication_status()) p.soft { (view.messages().audit.undo) } }
+            }
         }
-        Err(error) => render_audit_page(&view, &node, since, Some(&error)).await,
-    }
+    };
+    view.page_with_sidebar(&title, "nodes", Some(&member.id), &content)
 }
 
 fn revert_request(node: &str, since: Since, dry_run: bool) -> RevertNodeChanges {
@@ -105,22 +98,14 @@ async fn render_audit_page(
     since: Since,
     error: Option<&ApiError>,
 ) -> Response {
-    let member = match view.find_member(node) {
-        Ok(member) => member,
-        Err(error) => return view.render_error_page(&error),
-    };
+    let member = try_page!(view, view.find_member(node));
     let request = ListAuditEntries { node: member.id.clone(), since, path: None };
-    let (list, visibility) =
-        match view.call(request).await.and_then(|list| Ok((list, view.visibility_filter()?))) {
-            Ok(found) => found,
-            Err(error) => return view.render_error_page(&error),
-        };
-    let entries = list.into_iter().map(Lazy::make).filter(|entry| visibility.is_visible(entry));
+    let entries = try_page!(view, view.iter_visible(request).await);
     let entries: Vec<AuditEntry> = entries.take(SHOWN_MAX).collect();
     // Convert the start time to an absolute one, which the revert form submits. The revert then
     // covers the same changes as the page.
     let since = Since::At(since.ms(view.agent.now_ms()));
-    let would = view.call(revert_request(&member.id, since, true)).await;
+    let dry_run = view.call(revert_request(&member.id, since, true)).await;
     let labels = &view.messages().audit;
     let title = (labels.title)(&member.name);
     let content = html! {
@@ -133,31 +118,42 @@ async fn render_audit_page(
                     @if entries.is_empty() { div.body { p.soft { (labels.none) } } }
                     @else { ol.line-up { @for entry in &entries { (render_audit_entry(view, entry)) } } }
                 }
-                div.w5 {
-                    @match &would {
-                        Err(error) if error.code == ErrorCode::Forbidden => (render_panel(labels.take_back, &html! {
-                            div.why {
-                                p { (view.messages().shell.may_not) }
-                                p { (view.render_message(&error.message)) }
-                            }
-                        })),
-                        Err(error) => (render_panel(labels.take_back, &view.render_error(error))),
-                        Ok(would) if is_empty_revert(would) => (render_panel(labels.take_back, &html! { p.soft { (labels.nothing) } })),
-                        Ok(would) => form.panel method="post" action={ "/nodes/" (member.id) "/audit" } {
-                            header { h2 { (labels.take_back) } }
-                            div.body { p { (labels.means) } (render_revert_summary(view, would)) }
-                            div.foot {
-                                input type="hidden" name="since" value=(since);
-                                button.btn.danger.primary { (labels.take_back) }
-                                a.btn href={ "/nodes/" (member.id) } { (view.messages().shell.cancel) }
-                            }
-                        },
-                    }
-                }
+                div.w5 { (render_revert_panel(view, member, since, &dry_run)) }
             }
         }
     };
     with_error_status(error, view.page_with_sidebar(&title, "nodes", Some(&member.id), &content))
+}
+
+/// Renders what a revert would do, with the button that does it.
+fn render_revert_panel(
+    view: &View,
+    member: &Member,
+    since: Since,
+    dry_run: &ApiResult<NodeRevertOutcome>,
+) -> Markup {
+    let labels = &view.messages().audit;
+    html! {
+        @match dry_run {
+            Err(error) if error.code == ErrorCode::Forbidden => (render_panel(labels.take_back, &html! {
+                div.why {
+                    p { (view.messages().shell.may_not) }
+                    p { (view.render_message(&error.message)) }
+                }
+            })),
+            Err(error) => (render_panel(labels.take_back, &view.render_error(error))),
+            Ok(outcome) if is_empty_revert(outcome) => (render_panel(labels.take_back, &html! { p.soft { (labels.nothing) } })),
+            Ok(outcome) => form.panel method="post" action={ "/nodes/" (member.id) "/audit" } {
+                header { h2 { (labels.take_back) } }
+                div.body { p { (labels.means) } (render_revert_summary(view, outcome)) }
+                div.foot {
+                    input type="hidden" name="since" value=(since);
+                    button.btn.danger.primary { (labels.take_back) }
+                    a.btn href={ "/nodes/" (member.id) } { (view.messages().shell.cancel) }
+                }
+            },
+        }
+    }
 }
 
 fn is_empty_revert(outcome: &NodeRevertOutcome) -> bool {
@@ -180,15 +176,15 @@ fn render_time_range_links(view: &View, node: &str) -> Markup {
 
 fn render_audit_entry(view: &View, entry: &AuditEntry) -> Markup {
     let labels = &view.messages().settings;
-    let wrote = &entry.change;
+    let change = &entry.change;
     html! {
         li data-key=(entry.stamp) {
             @if entry.kind == AuditEntryKind::Settings {
                 a href={ "/history/" (url_encoded(&entry.path, true)) "?at=" (url_encoded(&entry.stamp, false)) } { (entry.path) } " "
-                @if wrote.removed { (labels.removed) }
+                @if change.removed { (labels.removed) }
                 @else {
-                    (format_inline(&wrote.set, VALUE_CHARS_MAX))
-                    @if !wrote.unset.is_empty() { " " del { (wrote.unset.join(", ")) } }
+                    (format_inline(&change.set, VALUE_CHARS_MAX))
+                    @if !change.unset.is_empty() { " " del { (change.unset.join(", ")) } }
                 }
                 @if entry.current { " " span.tag { (labels.shows_now) } }
             } @else {

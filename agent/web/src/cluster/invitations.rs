@@ -14,7 +14,10 @@ use peerage_api::cluster::invites::{
 use serde::Deserialize;
 
 use crate::menu::{JOIN_INFORMATION as PATH, Page};
-use crate::page::{render_checkbox, render_field, render_panel, short_id, with_error_status};
+use crate::page::{
+    render_checkbox, render_field, render_panel, render_warning, short_id, try_page,
+    with_error_status,
+};
 use crate::state::render_node_link;
 use crate::view::View;
 use crate::widgets::input::{FieldError, Input, bad_request, non_empty};
@@ -78,21 +81,16 @@ impl InviteForm {
     }
 }
 
-pub(crate) async fn create_invitation(view: View, Form(invite_form): Form<InviteForm>) -> Response {
-    let once = u128::from_str_radix(&invite_form.once, 16).ok();
-    if let Some((_, id)) = submitted_forms().iter().find(|(form, _)| Some(*form) == once) {
+pub(crate) async fn create_invitation(view: View, Form(form): Form<InviteForm>) -> Response {
+    let once = u128::from_str_radix(&form.once, 16).ok();
+    if let Some((_, id)) = submitted_forms().iter().find(|(number, _)| Some(*number) == once) {
         return Redirect::to(&format!("{PATH}?created={id}")).into_response();
     }
-    let request = match invite_form.to_request(&view) {
+    let request = match form.to_request(&view) {
         Ok(request) => request,
         Err((field, error)) => {
-            return render_invitations_page(
-                &view,
-                &invite_form,
-                None,
-                Some(&FieldError::at(field, &error)),
-            )
-            .await;
+            let error = FieldError::at(field, &error);
+            return render_invitations_page(&view, &form, None, Some(&error)).await;
         }
     };
     match view.call(request).await {
@@ -104,11 +102,11 @@ pub(crate) async fn create_invitation(view: View, Form(invite_form): Form<Invite
             }
             // The string cannot be fetched again, so updates come from a page that leaves it out.
             view.refresh_url.get_or_init(|| format!("{PATH}?created={}", created.id));
-            render_invitations_page(&view, &invite_form, Some(&created), None).await
+            render_invitations_page(&view, &form, Some(&created), None).await
         }
         Err(error) => {
             let error = FieldError::locate(&error, &[("node_name", "names")]);
-            render_invitations_page(&view, &invite_form, None, Some(&error)).await
+            render_invitations_page(&view, &form, None, Some(&error)).await
         }
     }
 }
@@ -125,30 +123,23 @@ pub(crate) async fn revoke_invitation(
     match view.call(RevokeInvite { id: revoked.id }).await {
         Ok(_) => Redirect::to(PATH).into_response(),
         Err(error) => {
-            render_invitations_page(
-                &view,
-                &InviteForm::default(),
-                None,
-                Some(&FieldError::general(&error)),
-            )
-            .await
+            let error = FieldError::general(&error);
+            render_invitations_page(&view, &InviteForm::default(), None, Some(&error)).await
         }
     }
 }
 
 async fn render_invitations_page(
     view: &View,
-    invite_form: &InviteForm,
+    form: &InviteForm,
     created: Option<&CreatedInvite>,
     error: Option<&FieldError<'_>>,
 ) -> Response {
-    let invites = match view.call(ListInvites {}).await {
-        Ok(invites) => invites.all(),
-        Err(error) => return view.render_error_page(&error),
-    };
+    let invites = try_page!(view, view.call(ListInvites {}).await).all();
     let labels = &view.messages().invitations;
-    let followed = created.map(|invite| invite.id.clone()).or_else(|| view.query_value("created"));
-    let followed = invites.iter().find(|invite| Some(&invite.id) == followed.as_ref());
+    let created_id =
+        created.map(|invite| invite.id.clone()).or_else(|| view.query_value("created"));
+    let followed = invites.iter().find(|invite| Some(&invite.id) == created_id.as_ref());
     let content = html! {
         p.crumb { a href=(Page::Cluster.path()) { (Page::Cluster.label(view.language)) } }
         header.head { div { h1 { (labels.title) } p.lead { (labels.lead) } } }
@@ -168,7 +159,7 @@ async fn render_invitations_page(
                 None if followed.is_some() => (render_dialog(view)),
                 None => form.panel method="post" action=(PATH) {
                     header { h2 { (labels.new) } }
-                    div.body { (render_invite_fields(view, invite_form, error)) }
+                    div.body { (render_invite_fields(view, form, error)) }
                     div.foot { button.btn.primary { (labels.make) } }
                 },
             }
@@ -176,10 +167,8 @@ async fn render_invitations_page(
             (render_open_invites_panel(view, &invites))
         }
     };
-    with_error_status(
-        error.map(|failure| failure.error),
-        view.page_with_sidebar(labels.title, "joining", None, &content),
-    )
+    let response = view.page_with_sidebar(labels.title, "joining", None, &content);
+    with_error_status(error.map(|failure| failure.error), response)
 }
 
 /// Renders which nodes have joined with an invitation, and whether it admits more.
@@ -238,7 +227,7 @@ fn render_created_invite(view: &View, created: &CreatedInvite) -> Markup {
             (render_qr(&created.token))
         }
         @for warning in &created.warnings {
-            div.notice.warned { i.g.warn aria-hidden="true" {} div { p { (view.render_message(warning)) } } }
+            (render_warning(html! { p { (view.render_message(warning)) } }))
         }
         // Without script the page does not update, and reloading it would lose the string.
         div.acts.no-js {
@@ -252,32 +241,28 @@ fn render_created_invite(view: &View, created: &CreatedInvite) -> Markup {
     }
 }
 
-fn render_invite_fields(
-    view: &View,
-    invite_form: &InviteForm,
-    error: Option<&FieldError<'_>>,
-) -> Markup {
+fn render_invite_fields(view: &View, form: &InviteForm, error: Option<&FieldError<'_>>) -> Markup {
     let labels = &view.messages().invitations;
     let ttl = html! {
         select #ttl name="ttl" {
             @for (value, text) in [("1h", labels.hour), ("24h", labels.day), ("7d", labels.week)] {
-                option value=(value) selected[invite_form.ttl == value] { (text) }
+                option value=(value) selected[form.ttl == value] { (text) }
             }
         }
         (FieldError::render_at(view, error, "ttl", "ttl"))
     };
-    let is_strict = invite_form.strict == Some(true);
-    let is_apart = invite_form.apart == Some(true);
+    let is_strict = form.strict == Some(true);
+    let is_apart = form.apart == Some(true);
     html! {
         input type="hidden" name="once" value=(format!("{:x}", rand::random::<u128>()));
         div.fields.two {
-            (Input::new("uses", labels.uses, &invite_form.uses).help(labels.uses_help).render(view, error))
+            (Input::new("uses", labels.uses, &form.uses).help(labels.uses_help).render(view, error))
             (render_field("ttl", labels.valid_for, "", &ttl))
         }
-        details open[is_strict || is_apart || !invite_form.names.is_empty()] {
+        details open[is_strict || is_apart || !form.names.is_empty()] {
             summary { (view.messages().forms.advanced) }
             div.fields {
-                (Input::new("names", labels.names, &invite_form.names).help(labels.names_help).render(view, error))
+                (Input::new("names", labels.names, &form.names).help(labels.names_help).render(view, error))
                 (render_checkbox("strict", labels.strict, labels.strict_help, is_strict))
                 (render_checkbox("apart", labels.apart, labels.apart_help, is_apart))
             }
@@ -287,7 +272,7 @@ fn render_invite_fields(
 
 fn render_open_invites_panel(view: &View, invites: &[Invite]) -> Markup {
     let labels = &view.messages().invitations;
-    let revokes = view.is_allowed(Privilege::MemberInvite.on(Resource::Root));
+    let may_revoke = view.is_allowed(Privilege::MemberInvite.on(Resource::Root));
     let open: Vec<&Invite> = invites.iter().filter(|invite| invite.state == "open").collect();
     html! {
         section.panel {
@@ -315,7 +300,7 @@ fn render_open_invites_panel(view: &View, invites: &[Invite]) -> Markup {
                                     (view.render_relative_time(invite.expires.as_deref().unwrap_or_default()))
                                 }
                                 td.num {
-                                    @if revokes {
+                                    @if may_revoke {
                                         form method="post" action={ (PATH) "/revoke" } {
                                             input type="hidden" name="id" value=(invite.id);
                                             button.btn.danger.s-btn { (labels.revoke) }

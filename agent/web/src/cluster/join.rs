@@ -16,8 +16,8 @@ use super::own_addresses::OwnAddresses;
 use super::start::{self, StartPageInput};
 use super::token_input;
 use crate::page::{
-    Width, render_checkbox, render_field, render_panel, render_validation_error, short_id,
-    with_error_status, with_inline_code,
+    Width, render_checkbox, render_field, render_panel, render_validation_error, render_warning,
+    short_id, with_error_status, with_inline_code,
 };
 use crate::view::View;
 use crate::widgets::input::non_empty;
@@ -61,21 +61,21 @@ struct JoinFailure {
 
 impl JoinForm {
     fn parse(fields: Vec<(String, String)>) -> Self {
-        let mut join_form = Self::default();
+        let mut form = Self::default();
         for (name, text) in fields {
             match (name.as_str(), non_empty(&text)) {
-                ("token", Some(pasted)) => join_form.token = token_input::extract_token(&pasted),
-                ("name", given) => join_form.name = given,
-                ("password", given) => join_form.password = given,
-                ("link", Some(address)) => join_form.addresses.add_chosen_address(address),
-                ("shown", Some(address)) => join_form.addresses.record_shown_address(address),
-                ("replace", Some(_)) => join_form.replace = true,
-                ("join", Some(_)) => join_form.is_confirmed = true,
-                ("pasted", Some(_)) => join_form.is_pasted = true,
+                ("token", Some(pasted)) => form.token = token_input::extract_token(&pasted),
+                ("name", given) => form.name = given,
+                ("password", given) => form.password = given,
+                ("link", Some(address)) => form.addresses.add_chosen_address(address),
+                ("shown", Some(address)) => form.addresses.record_shown_address(address),
+                ("replace", Some(_)) => form.replace = true,
+                ("join", Some(_)) => form.is_confirmed = true,
+                ("pasted", Some(_)) => form.is_pasted = true,
                 _ => {}
             }
         }
-        join_form
+        form
     }
 
     /// Returns a localized validation error for the form, if there is one.
@@ -96,39 +96,36 @@ pub(crate) async fn handle_join_form(
     view: View,
     Form(fields): Form<Vec<(String, String)>>,
 ) -> Response {
-    let join_form = JoinForm::parse(fields);
-    let inspection = match view.call(Inspect { token: join_form.token.clone() }).await {
+    let form = JoinForm::parse(fields);
+    let inspection = match view.call(Inspect { token: form.token.clone() }).await {
         Ok(inspection) => inspection,
         Err(error) => {
-            let input_error = token_input::validation_error(&join_form.token, view.messages());
-            let typed = StartPageInput {
-                token: &join_form.token,
-                mistake: input_error,
-                ..StartPageInput::default()
-            };
+            let token = &form.token;
+            let mistake = token_input::validation_error(token, view.messages());
+            let typed = StartPageInput { token, mistake, name: "" };
             return start::render_start_page(&view, typed, Some(&error)).await;
         }
     };
     let links = view.call(GetLinks {}).await.ok();
-    let input_error = join_form.validation_error(&view, &inspection);
+    let input_error = form.validation_error(&view, &inspection);
     let mut failure = None;
-    if join_form.is_confirmed && input_error.is_none() {
-        match set_addresses_and_join(&view, &join_form, links.as_ref()).await {
+    if form.is_confirmed && input_error.is_none() {
+        match set_addresses_and_join(&view, &form, links.as_ref()).await {
             Ok(warnings) => return view.continue_after_warnings(&warnings, "/"),
             Err(why) => failure = Some(why),
         }
     }
-    let is_ready = inspection.valid
-        && input_error.is_none()
-        && (inspection.secret || join_form.password.is_some());
-    let checks = match (is_ready, join_form.is_pasted) {
-        (true, false) => run_pre_join_checks(&view, &join_form).await,
+    // Show the form again, with the checks if it is complete.
+    let is_ready =
+        inspection.valid && input_error.is_none() && (inspection.secret || form.password.is_some());
+    let checks = match (is_ready, form.is_pasted) {
+        (true, false) => run_pre_join_checks(&view, &form).await,
         (true, true) => JoinCheckOutcome::Deferred,
         (false, _) => JoinCheckOutcome::NotYet,
     };
     render_join_page(
         &view,
-        &join_form,
+        &form,
         &inspection,
         links.as_ref(),
         &checks,
@@ -140,11 +137,11 @@ pub(crate) async fn handle_join_form(
 /// Applies the chosen addresses, then joins. Returns the warnings about this node's VMs.
 async fn set_addresses_and_join(
     view: &View,
-    join_form: &JoinForm,
+    form: &JoinForm,
     links: Option<&Links>,
 ) -> Result<Vec<String>, JoinFailure> {
     let request = links.and_then(|known| {
-        join_form.addresses.to_set_links_request(&known.links, known.tried_until.is_some())
+        form.addresses.to_set_links_request(&known.links, known.tried_until.is_some())
     });
     let has_addresses = request.is_some();
     if let Some(request) = request {
@@ -156,23 +153,24 @@ async fn set_addresses_and_join(
             has_addresses: false,
         })?;
     }
-    let JoinForm { token, name, password, replace, .. } = join_form.clone();
+    let JoinForm { token, name, password, replace, .. } = form.clone();
     let joined = view.call(Join { token, name, password, replace }).await;
     joined.map(|joined| joined.vm_warnings).map_err(|error| JoinFailure { error, has_addresses })
 }
 
-async fn run_pre_join_checks(view: &View, join_form: &JoinForm) -> JoinCheckOutcome {
-    let JoinForm { token, name, password, replace, addresses, .. } = join_form.clone();
+async fn run_pre_join_checks(view: &View, form: &JoinForm) -> JoinCheckOutcome {
+    let JoinForm { token, name, password, replace, addresses, .. } = form.clone();
     let addresses = addresses.chosen;
     let checking = view.call(CheckJoin { token, name, password, replace, addresses });
-    timeout(CHECK_TIMEOUT, checking)
-        .await
-        .map_or(JoinCheckOutcome::TimedOut, JoinCheckOutcome::Done)
+    match timeout(CHECK_TIMEOUT, checking).await {
+        Ok(checks) => JoinCheckOutcome::Done(checks),
+        Err(_) => JoinCheckOutcome::TimedOut,
+    }
 }
 
 fn render_join_page(
     view: &View,
-    join_form: &JoinForm,
+    form: &JoinForm,
     inspection: &Inspection,
     links: Option<&Links>,
     checks: &JoinCheckOutcome,
@@ -195,21 +193,18 @@ fn render_join_page(
             form.grid method="post" action="/join" data-steps="steps" {
                 div.w7.stack {
                     (render_invitation_panel(view, inspection))
-                    (render_panel(labels.this_node, &render_node_fields(view, join_form, inspection, links)))
+                    (render_panel(labels.this_node, &render_node_fields(view, form, inspection, links)))
                 }
                 section.panel.w5 {
                     header { h2 { (labels.checks) } }
-                    div #checks aria-live="polite" { (render_checklist(view, join_form, checks)) }
+                    div #checks aria-live="polite" { (render_checklist(view, form, checks)) }
                     @if let Some(message) = inspection.message.as_ref().filter(|_| !inspection.valid) {
                         div.body {
-                            div.notice.warned {
-                                i.g.warn aria-hidden="true" {}
-                                div {
-                                    p { b { (labels.unusable) } }
-                                    p { (view.render_message(message)) }
-                                    p { (with_inline_code(labels.invitation_hint)) }
-                                }
-                            }
+                            (render_warning(html! {
+                                p { b { (labels.unusable) } }
+                                p { (view.render_message(message)) }
+                                p { (with_inline_code(labels.invitation_hint)) }
+                            }))
                         }
                     }
                     div #steps aria-live="polite" {}
@@ -283,28 +278,28 @@ fn render_invitation_panel(view: &View, inspection: &Inspection) -> Markup {
 
 fn render_node_fields(
     view: &View,
-    join_form: &JoinForm,
+    form: &JoinForm,
     inspection: &Inspection,
     links: Option<&Links>,
 ) -> Markup {
     let labels = &view.messages().join;
-    let name = join_form.name.clone().unwrap_or_else(|| view.agent.names().0);
+    let name = form.name.clone().unwrap_or_else(|| view.agent.names().0);
     let name =
         html! { input #name name="name" value=(name) autocomplete="off" spellcheck="false"; };
     let password = html! {
         input #password name="password" type="password" required autocomplete="off"
-            value=(join_form.password.as_deref().unwrap_or_default());
+            value=(form.password.as_deref().unwrap_or_default());
     };
     html! {
-        input type="hidden" name="token" value=(join_form.token);
+        input type="hidden" name="token" value=(form.token);
         (render_field("name", labels.name, "", &name))
         @if !inspection.secret { (render_field("password", labels.password, labels.password_help, &password)) }
-        @if let Some(links) = links { (join_form.addresses.render_address_fields(view, links)) }
-        (render_checkbox("replace", labels.replace, labels.replace_help, join_form.replace))
+        @if let Some(links) = links { (form.addresses.render_address_fields(view, links)) }
+        (render_checkbox("replace", labels.replace, labels.replace_help, form.replace))
     }
 }
 
-fn render_checklist(view: &View, join_form: &JoinForm, checks: &JoinCheckOutcome) -> Markup {
+fn render_checklist(view: &View, form: &JoinForm, checks: &JoinCheckOutcome) -> Markup {
     let labels = &view.messages().join;
     let checks = match checks {
         JoinCheckOutcome::NotYet => return html! { div.body { p.soft { (labels.not_checked) } } },
@@ -320,7 +315,7 @@ fn render_checklist(view: &View, join_form: &JoinForm, checks: &JoinCheckOutcome
     html! {
         ul.checks {
             @for check in &checks.checks {
-                @let (label, web_hint) = describe_check(view, join_form, check);
+                @let (label, web_hint) = describe_check(view, form, check);
                 @let (row, glyph) = match check.passes {
                     Some(true) => ("", "pass"),
                     Some(false) => ("failing", "fail"),
@@ -347,7 +342,7 @@ fn render_checklist(view: &View, join_form: &JoinForm, checks: &JoinCheckOutcome
 /// Returns the label of a check, and a hint for the web UI, since the API's hints name CLI commands.
 fn describe_check<'c>(
     view: &View,
-    join_form: &JoinForm,
+    form: &JoinForm,
     check: &'c JoinCheck,
 ) -> (&'c str, Option<&'static str>) {
     let labels = &view.messages().join;
@@ -356,7 +351,7 @@ fn describe_check<'c>(
         "proof" => (labels.proof, None),
         "clock" => (labels.clock, Some(labels.clock_hint)),
         "invitation" => (labels.invitation, Some(labels.invitation_hint)),
-        "name" if join_form.replace => (labels.name_free, Some(labels.replace_hint)),
+        "name" if form.replace => (labels.name_free, Some(labels.replace_hint)),
         "name" => (labels.name_free, Some(labels.name_hint)),
         "way_back" => (labels.way_back, Some(labels.way_back_hint)),
         newer => (newer, None),
@@ -366,11 +361,11 @@ fn describe_check<'c>(
 /// Returns the completed steps of a running join as HTML. The page's script polls this, because the
 /// join form's response arrives only when the join has finished.
 pub(crate) async fn show_join_progress(view: View) -> Response {
-    let taken = view.call(GetStatus {}).await.ok().and_then(|status| status.joining);
+    let steps = view.call(GetStatus {}).await.ok().and_then(|status| status.joining);
     let labels = &view.messages().join;
     let list = html! {
         ol.checks {
-            @for step in taken.iter().flatten() {
+            @for step in steps.iter().flatten() {
                 @let label = match &*step.step {
                     "reached" => labels.reached,
                     "welcome" => labels.welcome,

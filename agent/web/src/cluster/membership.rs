@@ -3,37 +3,50 @@
 
 use std::slice::from_ref;
 
+use axum::Router;
 use axum::extract::{Form, Path, Query};
 use axum::http::header::SET_COOKIE;
 use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::{get, post};
 use maud::{Markup, html};
 use peerage_api::cluster::members::{
     AcceptMember, Member, MemberState, RemoveMember, RenameMember,
 };
 use peerage_api::cluster::node::{Departure, Leave, RenameDataCenter};
 use peerage_api::{ApiError, ErrorCode};
+use peerage_server::api::Agent;
 use peerage_server::http::session_cookie;
 use serde::Deserialize;
 
 use super::node::render_member_header;
 use crate::menu::Page;
 use crate::page::{
-    Width, render_checkbox, render_field, render_validation_error, with_error_status,
+    Width, redirect_home, render_checkbox, render_field, render_validation_error, render_warning,
+    try_page, with_error_status,
 };
 use crate::view::View;
 use crate::widgets::input::bad_request;
 
+pub(super) fn routes() -> Router<Agent> {
+    Router::new()
+        .route("/nodes/{node}/rename", get(show_rename_member_form).post(rename_member))
+        .route("/nodes/{node}/accept", post(accept_member).get(redirect_home))
+        .route("/nodes/{node}/confirm", post(confirm_member_removal).get(redirect_home))
+        .route("/rename", get(show_rename_cluster_form).post(rename_cluster))
+        .route("/remove", get(show_removal_form).post(remove_members))
+        .route("/leave", get(show_leave_form).post(leave_cluster))
+}
+
 #[derive(Default, Deserialize)]
-pub(crate) struct RenameForm {
+struct RenameForm {
     name: String,
 }
 
-/// Shows the form that renames a member.
-pub(crate) async fn show_rename_member_form(view: View, Path(node): Path<String>) -> Response {
+async fn show_rename_member_form(view: View, Path(node): Path<String>) -> Response {
     render_rename_member_page(&view, &node, None, None)
 }
 
-pub(crate) async fn rename_member(
+async fn rename_member(
     view: View,
     Path(node): Path<String>,
     Form(renaming): Form<RenameForm>,
@@ -54,10 +67,7 @@ fn render_rename_member_page(
     typed: Option<&str>,
     error: Option<&ApiError>,
 ) -> Response {
-    let member = match view.find_member(node) {
-        Ok(member) => member,
-        Err(error) => return view.render_error_page(&error),
-    };
+    let member = try_page!(view, view.find_member(node));
     let labels = &view.messages().nodes;
     let title = (labels.rename_title)(&member.name);
     let typed = typed.unwrap_or(&member.name);
@@ -81,27 +91,22 @@ fn render_rename_member_page(
     with_error_status(error, view.page_with_sidebar(&title, "nodes", Some(&member.id), &content))
 }
 
-pub(crate) async fn accept_member(view: View, Path(node): Path<String>) -> Response {
-    match view.call(AcceptMember { node: node.clone() }).await {
-        Ok(accepted) => Redirect::to(&format!("/nodes/{}", accepted.name)).into_response(),
-        Err(error) => view.render_error_page(&error),
-    }
+async fn accept_member(view: View, Path(node): Path<String>) -> Response {
+    let accepted = try_page!(view, view.call(AcceptMember { node: node.clone() }).await);
+    Redirect::to(&format!("/nodes/{}", accepted.name)).into_response()
 }
 
-pub(crate) async fn confirm_member_removal(view: View, Path(node): Path<String>) -> Response {
+async fn confirm_member_removal(view: View, Path(node): Path<String>) -> Response {
     let request = RemoveMember { node, confirm: true, ..RemoveMember::default() };
-    match view.call(request).await {
-        Ok(removed) => view.continue_after_warnings(&removed.vm_warnings, Page::Cluster.path()),
-        Err(error) => view.render_error_page(&error),
-    }
+    let removed = try_page!(view, view.call(request).await);
+    view.continue_after_warnings(&removed.vm_warnings, Page::Cluster.path())
 }
 
-/// Shows the form that renames the cluster.
-pub(crate) async fn show_rename_cluster_form(view: View) -> Response {
+async fn show_rename_cluster_form(view: View) -> Response {
     render_rename_cluster_page(&view, None, None)
 }
 
-pub(crate) async fn rename_cluster(view: View, Form(renaming): Form<RenameForm>) -> Response {
+async fn rename_cluster(view: View, Form(renaming): Form<RenameForm>) -> Response {
     match view.call(RenameDataCenter { name: renaming.name.clone() }).await {
         Ok(_) => Redirect::to(Page::Summary.path()).into_response(),
         Err(error) => render_rename_cluster_page(&view, Some(&renaming.name), Some(&error)),
@@ -138,17 +143,16 @@ fn render_rename_cluster_page(
 /// The fields of the removal form, with one `node` field per member.
 type RemovalFields = Vec<(String, String)>;
 
-/// Shows the form that confirms the removal of members.
-pub(crate) async fn show_removal_form(view: View, Query(fields): Query<RemovalFields>) -> Response {
+async fn show_removal_form(view: View, Query(fields): Query<RemovalFields>) -> Response {
     render_removal_page(&view, &selected_nodes(&fields), None).await
 }
 
-pub(crate) async fn remove_members(view: View, Form(fields): Form<RemovalFields>) -> Response {
+async fn remove_members(view: View, Form(fields): Form<RemovalFields>) -> Response {
     let nodes = selected_nodes(&fields);
-    let first = nodes.first().and_then(|node| view.find_member(node).ok());
+    // The user confirms by typing the name of a single node, or the number of several.
     let typed = fields.iter().find(|(name, _)| name == "typed");
     let expected = match &nodes[..] {
-        [_] => first.map(|member| member.name.clone()).unwrap_or_default(),
+        [node] => view.find_member(node).map(|member| member.name.clone()).unwrap_or_default(),
         nodes => nodes.len().to_string(),
     };
     if !typed.is_some_and(|(_, typed)| typed.trim().eq_ignore_ascii_case(&expected)) {
@@ -158,9 +162,8 @@ pub(crate) async fn remove_members(view: View, Form(fields): Form<RemovalFields>
 
     let force = fields.iter().any(|(name, _)| name == "force");
     for (done, node) in nodes.iter().enumerate() {
-        if let Err(error) =
-            view.call(RemoveMember { node: node.clone(), force, confirm: false }).await
-        {
+        let request = RemoveMember { node: node.clone(), force, confirm: false };
+        if let Err(error) = view.call(request).await {
             // The nodes before this one were removed successfully, so show the form again for the
             // remaining nodes only.
             return render_removal_page(&view, &nodes[done..], Some(&error)).await;
@@ -195,28 +198,25 @@ async fn render_removal_page(view: &View, nodes: &[String], error: Option<&ApiEr
     let labels = &view.messages().nodes;
     let members: Result<Vec<&Member>, ApiError> =
         nodes.iter().map(|node| view.find_member(node)).collect();
-    let members = match members {
-        Ok(members) if members.is_empty() => {
-            let content = html! {
-                div.stack.page-narrow {
-                    (render_validation_error(labels.nothing_selected))
-                    a.btn href=(Page::Cluster.path()) { (view.messages().shell.nodes) }
-                }
-            };
-            return view.page_with_sidebar(labels.nothing_selected, "nodes", None, &content);
-        }
-        Ok(members) => members,
-        Err(error) => return view.render_error_page(&error),
-    };
+    let members = try_page!(view, members);
+    if members.is_empty() {
+        let content = html! {
+            div.stack.page-narrow {
+                (render_validation_error(labels.nothing_selected))
+                a.btn href=(Page::Cluster.path()) { (view.messages().shell.nodes) }
+            }
+        };
+        return view.page_with_sidebar(labels.nothing_selected, "nodes", None, &content);
+    }
     let vm_warnings = view.render_departure_warnings(nodes).await;
     let title = match &members[..] {
         [member] => (labels.remove_title_one)(&member.name),
         many => (labels.remove_title)(many.len()),
     };
-    let there = members.iter().filter(|member| member.state == MemberState::Alive);
-    let there: Vec<&str> = there.map(|member| member.name.as_str()).collect();
+    let online = members.iter().filter(|member| member.state == MemberState::Alive);
+    let online: Vec<&str> = online.map(|member| member.name.as_str()).collect();
     let needs_force = error.is_some_and(|error| error.code == ErrorCode::NeedsForce);
-    let ask = if members.len() == 1 { labels.type_name } else { labels.type_count };
+    let prompt = if members.len() == 1 { labels.type_name } else { labels.type_count };
     let typed = html! { input #typed name="typed" required autocomplete="off" spellcheck="false"; };
     let content = html! {
         @if let [member] = &members[..] { (render_member_header(view, member, &Markup::default())) }
@@ -235,14 +235,11 @@ async fn render_removal_page(view: &View, nodes: &[String], error: Option<&ApiEr
                     }
                     p { (labels.stays_out) }
                     (vm_warnings)
-                    @if there.is_empty() { p.soft { (labels.may_come_back) } }
+                    @if online.is_empty() { p.soft { (labels.may_come_back) } }
                     @else {
-                        div.notice.warned {
-                            i.g.warn aria-hidden="true" {}
-                            div { p { ((labels.still_there)(&there.join(", "))) } }
-                        }
+                        (render_warning(html! { p { ((labels.still_there)(&online.join(", "))) } }))
                     }
-                    (render_field("typed", ask, "", &typed))
+                    (render_field("typed", prompt, "", &typed))
                     @if needs_force { (render_checkbox("force", labels.force, labels.force_help, false)) }
                 }
                 div.foot {
@@ -254,22 +251,21 @@ async fn render_removal_page(view: &View, nodes: &[String], error: Option<&ApiEr
             }
         }
     };
-    let current = members.first().filter(|_| members.len() == 1).map(|member| member.id.as_str());
-    with_error_status(error, view.page_with_sidebar(&title, "nodes", current, &content))
+    let single_node = if let [member] = &members[..] { Some(member.id.as_str()) } else { None };
+    with_error_status(error, view.page_with_sidebar(&title, "nodes", single_node, &content))
 }
 
 #[derive(Default, Deserialize)]
-pub(crate) struct LeaveForm {
+struct LeaveForm {
     typed: String,
     force: Option<String>,
 }
 
-/// Shows the form that confirms leaving the cluster.
-pub(crate) async fn show_leave_form(view: View) -> Response {
+async fn show_leave_form(view: View) -> Response {
     render_leave_page(&view, None).await
 }
 
-pub(crate) async fn leave_cluster(view: View, Form(submitted): Form<LeaveForm>) -> Response {
+async fn leave_cluster(view: View, Form(submitted): Form<LeaveForm>) -> Response {
     if !submitted.typed.trim().eq_ignore_ascii_case(&view.agent.names().0) {
         let error = bad_request(view.messages().nodes.mistyped).at("typed");
         return render_leave_page(&view, Some(&error)).await;
@@ -285,8 +281,8 @@ fn render_leave_result(view: &View, departure: &Departure) -> Response {
     let labels = &view.messages().nodes;
     let title = (labels.departed)(&view.agent.names().0, &departure.datacenter.name);
     let ticket = view.request_context.ticket.as_ref();
-    let stays = ticket.and_then(|ticket| view.agent.sign_in().reissue_after_leaving(ticket));
-    let is_known = stays.is_some() || view.request_context.from.is_none();
+    let new_ticket = ticket.and_then(|ticket| view.agent.sign_in().reissue_after_leaving(ticket));
+    let stays_signed_in = new_ticket.is_some() || view.request_context.from.is_none();
     let content = html! {
         div.stack {
             header.head { h1 { (title) } }
@@ -294,7 +290,7 @@ fn render_leave_result(view: &View, departure: &Departure) -> Response {
                 div.body {
                     p { (labels.departed_means) }
                     dl.kv { dt { (labels.former_data) } dd { code { (departure.backup) } } }
-                    @if !is_known { p { (labels.signs_out) } }
+                    @if !stays_signed_in { p { (labels.signs_out) } }
                 }
                 div.foot { a.btn.primary href="/" { (labels.go_on) } }
             }
@@ -302,18 +298,15 @@ fn render_leave_result(view: &View, departure: &Departure) -> Response {
         }
     };
     let mut response = view.render_page(&title, Width::Narrow, &content);
-    if let Some(stays) = stays {
-        response.headers_mut().append(SET_COOKIE, session_cookie(&stays));
+    if let Some(new_ticket) = new_ticket {
+        response.headers_mut().append(SET_COOKIE, session_cookie(&new_ticket));
     }
     response
 }
 
 async fn render_leave_page(view: &View, error: Option<&ApiError>) -> Response {
     let labels = &view.messages().nodes;
-    let member = match view.find_member(&view.agent.id()) {
-        Ok(member) => member,
-        Err(error) => return view.render_error_page(&error),
-    };
+    let member = try_page!(view, view.find_member(&view.agent.id()));
     let vm_warnings = view.render_departure_warnings(from_ref(&member.id)).await;
     let title = (labels.leave_title)(&view.cluster_name());
     let needs_force = error.is_some_and(|error| error.code == ErrorCode::NeedsForce);

@@ -1,36 +1,56 @@
 //! The Cluster page: its identity, Join Information, the nodes and their connectivity.
 
-pub(crate) mod audit;
-pub(crate) mod invitations;
+mod audit;
+mod invitations;
 pub(crate) mod join;
-pub(crate) mod membership;
+mod membership;
 pub(crate) mod node;
 pub(crate) mod nodes;
 mod own_addresses;
-pub(crate) mod own_links;
-pub(crate) mod reachability;
+mod own_links;
+mod reachability;
 pub(crate) mod start;
 mod token_input;
 
+use axum::Router;
 use axum::extract::Query;
 use axum::response::Response;
+use axum::routing::{get, post};
 use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
 use peerage_api::Operation;
 use peerage_api::cluster::invites::ListInvites;
 use peerage_api::cluster::members::{ListMembers, MemberState};
 use peerage_api::cluster::node::RenameDataCenter;
+use peerage_server::api::Agent;
 
 use self::nodes::{NodeListQuery, render_node_list};
 use super::menu::{JOIN_INFORMATION, Page};
-use super::page::short_id;
+use super::page::{redirect_home, short_id};
 use super::state::member_state_class;
 use super::view::View;
 
 /// Maximum number of nodes for which the page asks all nodes for their connectivity.
 const MATRIX_NODES_MAX: usize = 8;
 
-pub(super) async fn show_cluster(view: View, Query(query): Query<NodeListQuery>) -> Response {
+/// Returns the routes of the pages that need a cluster.
+pub(super) fn routes() -> Router<Agent> {
+    Router::new()
+        .route(Page::Cluster.path(), get(show_cluster))
+        .route("/nodes", get(show_cluster))
+        .route("/nodes/{node}", get(node::show_node))
+        .route("/nodes/{node}/audit", get(audit::show_audit_log).post(audit::revert_node_changes))
+        .route("/reachability", get(reachability::show_reachability))
+        .route(own_links::PATH, get(own_links::show_links_form).post(own_links::handle_links_form))
+        .route(
+            JOIN_INFORMATION,
+            get(invitations::show_invitations).post(invitations::create_invitation),
+        )
+        .route("/join-information/revoke", post(invitations::revoke_invitation).get(redirect_home))
+        .merge(membership::routes())
+}
+
+async fn show_cluster(view: View, Query(query): Query<NodeListQuery>) -> Response {
     if view.members().is_empty()
         && let Err(error) = view.call(ListMembers {}).await
     {
@@ -57,7 +77,7 @@ async fn render_information_panel(view: &View) -> Markup {
     let invites = view.call(ListInvites {}).await.ok();
     let active =
         invites.map(|invites| invites.all().iter().filter(|invite| invite.state == "open").count());
-    let (in_sync, all) = view.sync_counts();
+    let (in_sync, total) = view.sync_counts();
     html! {
         section.panel {
             header.ruled { h2 { (labels.information) } }
@@ -77,7 +97,7 @@ async fn render_information_panel(view: &View) -> Markup {
                 }
                 dl.kv {
                     dt { (view.messages().shell.nodes) } dd { (render_state_counts(view)) }
-                    @if all > 0 { dt { (labels.settings) } dd { ((labels.in_sync_on)(in_sync, all)) } }
+                    @if total > 0 { dt { (labels.settings) } dd { ((labels.in_sync_on)(in_sync, total)) } }
                 }
             }
             @if may_invite {

@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
 use peerage_api::cluster::links::SetLinks;
 use peerage_api::cluster::members::{Member, MemberState};
-use peerage_api::{ByteSize, HumanDuration, Operation as _};
+use peerage_api::{ApiError, ByteSize, HumanDuration, Operation as _};
 
 use super::own_links;
 use crate::guests;
@@ -27,19 +27,7 @@ const CLOCK_TOLERANCE_MS: u64 = 100;
 pub(crate) async fn show_node(view: View, Path(name): Path<String>) -> Response {
     let member = match view.find_member(&name) {
         Ok(member) => member,
-        // A user who may only see the node's guests gets those.
-        Err(error) => {
-            return match view.find_node(&name) {
-                Ok(node) if view.can_open(Page::Guests) => {
-                    Redirect::to(&format!("/nodes/{}/guests", node.id)).into_response()
-                }
-                Ok(node) => {
-                    let content = html! { header.head { h1 { (node.name) " " (view.render_member_state(&node.state)) } } };
-                    view.page_with_sidebar(&node.name, "nodes", Some(&node.id), &content)
-                }
-                Err(_) => view.render_error_page(&error),
-            };
-        }
+        Err(error) => return render_restricted_node(&view, &name, &error),
     };
     let (guests, host, graphs) = tokio::join!(
         guests::render_guest_and_tag_panels(&view, member),
@@ -70,6 +58,17 @@ pub(crate) async fn show_node(view: View, Path(name): Path<String>) -> Response 
     view.page_with_sidebar(&member.name, "nodes", Some(&member.id), &content)
 }
 
+/// Answers a user who may not see the member itself. One who may see its guests gets those.
+fn render_restricted_node(view: &View, name: &str, error: &ApiError) -> Response {
+    let Ok(node) = view.find_node(name) else { return view.render_error_page(error) };
+    if view.can_open(Page::Guests) {
+        return Redirect::to(&format!("/nodes/{}/guests", node.id)).into_response();
+    }
+    let content =
+        html! { header.head { h1 { (node.name) " " (view.render_member_state(&node.state)) } } };
+    view.page_with_sidebar(&node.name, "nodes", Some(&node.id), &content)
+}
+
 /// Renders the header of a page about a member.
 pub(crate) fn render_member_header(
     view: &View,
@@ -79,24 +78,24 @@ pub(crate) fn render_member_header(
     let labels = &view.messages().nodes;
     html! {
         header.head {
-                div {
-                    h1 { (member.name) " " (view.render_member_state(&member.state)) }
-                    ul.facts {
-                        @let path = view.describe_network_path(member);
-                        @if !path.is_empty() {
-                            li {
-                                (path)
-                                @if let Some(rtt) = member.rtt_ms {
-                                    (view.messages().shell.comma) (format!("{rtt:.1}\u{a0}ms"))
-                                }
+            div {
+                h1 { (member.name) " " (view.render_member_state(&member.state)) }
+                ul.facts {
+                    @let path = view.describe_network_path(member);
+                    @if !path.is_empty() {
+                        li {
+                            (path)
+                            @if let Some(rtt) = member.rtt_ms {
+                                (view.messages().shell.comma) (format!("{rtt:.1}\u{a0}ms"))
                             }
                         }
-                        @if let Some(version) = &member.version { li { (version) } }
-                        li { (labels.id) " " code { (short_id(&member.id)) } }
-                        @if let Some(joined) = &member.joined { li { (labels.joined) " " (view.render_relative_time(joined)) } }
                     }
+                    @if let Some(version) = &member.version { li { (version) } }
+                    li { (labels.id) " " code { (short_id(&member.id)) } }
+                    @if let Some(joined) = &member.joined { li { (labels.joined) " " (view.render_relative_time(joined)) } }
                 }
-                div.acts { (action_buttons) }
+            }
+            div.acts { (action_buttons) }
         }
     }
 }
@@ -121,7 +120,14 @@ fn render_action_buttons(view: &View, member: &Member) -> Markup {
         @if may_modify && member.unconfirmed.is_some() {
             @let title = (labels.confirm)(&member.name);
             button.btn.danger popovertarget="confirm-removal" { (title) }
-            (Confirmation { id: "confirm-removal", title: &title, action: &format!("{url}/confirm"), body: html! { p { (labels.stays_out) } }, button: view.messages().lists.remove, is_destructive: true }.render(view))
+            (Confirmation {
+                id: "confirm-removal",
+                title: &title,
+                action: &format!("{url}/confirm"),
+                body: html! { p { (labels.stays_out) } },
+                button: view.messages().lists.remove,
+                is_destructive: true,
+            }.render(view))
         }
         @if may_modify || may_leave {
             details.pop {
@@ -139,7 +145,7 @@ fn render_action_buttons(view: &View, member: &Member) -> Markup {
 /// `with_usage` adds the load and memory from the node metadata.
 fn render_status_panel(view: &View, member: &Member, with_usage: bool) -> Markup {
     let labels = &view.messages().nodes;
-    let is_old = member.state != MemberState::Alive;
+    let is_stale = member.state != MemberState::Alive;
     html! {
         section.panel {
             header {
@@ -150,17 +156,17 @@ fn render_status_panel(view: &View, member: &Member, with_usage: bool) -> Markup
             }
             div.vitals {
                 @if let Some(load) = member.load.filter(|_| with_usage) {
-                    (render_vital(labels.load, is_old, html! {
+                    (render_vital(labels.load, is_stale, html! {
                         (format!("{load:.1} "))
                         @if let Some(cpus) = member.cpus { small { ((labels.processors)(cpus)) } }
                     }))
                 }
-                @if let (Some(used), Some(all)) = (member.memory_used_bytes.filter(|_| with_usage), member.memory_bytes) {
-                    (render_vital(labels.memory, is_old, html! { (ByteSize(used).to_binary_units()) " " small { ((labels.of_memory)(&ByteSize(all).to_binary_units())) } }))
+                @if let (Some(used), Some(total)) = (member.memory_used_bytes.filter(|_| with_usage), member.memory_bytes) {
+                    (render_vital(labels.memory, is_stale, html! { (ByteSize(used).to_binary_units()) " " small { ((labels.of_memory)(&ByteSize(total).to_binary_units())) } }))
                 }
 
                 @if let Some(ahead_ms) = member.clock_ahead_ms {
-                    (render_vital(labels.clock, is_old, html! { small { (clock_offset_text(view, ahead_ms)) } }))
+                    (render_vital(labels.clock, is_stale, html! { small { (clock_offset_text(view, ahead_ms)) } }))
                 }
             }
             @let off_ms = member.clock_ahead_ms.map_or(0, i64::unsigned_abs);
@@ -169,8 +175,8 @@ fn render_status_panel(view: &View, member: &Member, with_usage: bool) -> Markup
     }
 }
 
-fn render_vital(name: &str, is_old: bool, value: Markup) -> Markup {
-    html! { div.vital.old[is_old] { span { (name) } span {} span.big-n { (value) } } }
+fn render_vital(name: &str, is_stale: bool, value: Markup) -> Markup {
+    html! { div.vital.old[is_stale] { span { (name) } span {} span.big-n { (value) } } }
 }
 
 fn clock_offset_text(view: &View, ahead_ms: i64) -> String {

@@ -30,21 +30,20 @@ pub(crate) struct NodeListQuery {
 
 pub(crate) fn render_node_list(view: &View, query: &NodeListQuery) -> Markup {
     let labels = &view.messages().nodes;
-    let (own, terms): (Vec<&str>, Vec<&str>) =
+    let (path_terms, node_terms): (Vec<&str>, Vec<&str>) =
         query.q.split_whitespace().partition(|term| term.starts_with("path:"));
-    let own = own.join(" ");
-    let target =
-        Target::of_nodes(&terms.into_iter().map(to_prefix_term).collect::<Vec<_>>().join(" "));
-    let filter = Filter::parse(&own, &KEYS);
-    let all =
-        view.members().iter().filter(|member| query.former.is_some() || !member.state.is_gone());
-    let mut matching: Vec<&Member> = all
-        .clone()
-        .filter(|&member| {
-            target.as_ref().is_ok_and(|target| target.matches(member))
-                && filter.matches(String::new, |_| member.path.clone())
-        })
-        .collect();
+    let path_terms = path_terms.join(" ");
+    let filter = Filter::parse(&path_terms, &KEYS);
+    let node_terms = Vec::from_iter(node_terms.into_iter().map(to_prefix_term));
+    let target = Target::of_nodes(&node_terms.join(" "));
+
+    let mut matching = Vec::from_iter(view.members());
+    matching.retain(|member| query.former.is_some() || !member.state.is_gone());
+    let total = matching.len();
+    matching.retain(|&member| {
+        target.as_ref().is_ok_and(|target| target.matches(member))
+            && filter.matches(String::new, |_| member.path.clone())
+    });
     sort_members(view, &mut matching);
     html! {
         section.panel aria-label=(view.messages().shell.nodes) {
@@ -58,7 +57,7 @@ pub(crate) fn render_node_list(view: &View, query: &NodeListQuery) -> Markup {
                     span.small { (labels.with_former) }
                 }
                 button.btn { (labels.apply) }
-                span role="status" { ((labels.matching)(matching.len(), all.count())) }
+                span role="status" { ((labels.matching)(matching.len(), total)) }
             }
             @if matching.is_empty() {
                 div.nil {
@@ -83,8 +82,8 @@ fn to_prefix_term(term: &str) -> String {
 fn render_node_table(view: &View, members: &[&Member]) -> Markup {
     let labels = &view.messages().nodes;
     let modifies = Privilege::MemberModify.on(Resource::Anywhere);
-    let may_not = view.render_denied_notice(modifies);
-    let selectable = may_not.is_none();
+    let denial = view.render_denied_notice(modifies);
+    let selectable = denial.is_none();
     let columns = [
         Column::new("node", labels.node),
         Column::new("state", labels.state),
@@ -120,7 +119,7 @@ fn render_node_table(view: &View, members: &[&Member]) -> Markup {
                     }
                 }
             }
-            @match may_not {
+            @match denial {
                 Some(why) => { div.foot { (why) } }
                 None => {
                     div.bulk {

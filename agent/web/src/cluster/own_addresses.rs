@@ -66,16 +66,15 @@ impl OwnAddresses {
     pub(super) fn render_address_fields(&self, view: &View, current_links: &Links) -> Markup {
         let labels = &view.messages().join;
         let current_links = &current_links.links;
-        let is_known =
-            |address: &&String| current_links.iter().any(|link| link.address == **address);
+        let link_addresses = Vec::from_iter(current_links.iter().map(|link| &link.address));
+        let typed = self.chosen.iter().filter(|address| !link_addresses.contains(address));
         // An invalid address stays in the text field, so that the user can correct it.
-        let (typed, invalid): (Vec<_>, Vec<_>) = (self.chosen.iter())
-            .filter(|address| !is_known(address))
-            .partition(|address| address.parse::<LinkAddress>().is_ok());
-        let further =
-            self.shown.iter().filter(|address| !is_known(address) && !invalid.contains(address));
-        let mut further: Vec<&String> = further.collect();
-        further.extend(typed.into_iter().filter(|address| !self.shown.contains(address)));
+        let (valid, invalid): (Vec<_>, Vec<_>) =
+            typed.partition(|address| address.parse::<LinkAddress>().is_ok());
+        // The others get a checkbox: first those that the form already showed, then the new ones.
+        let mut further = Vec::from_iter(&self.shown);
+        further.retain(|address| !link_addresses.contains(address) && !invalid.contains(address));
+        further.extend(valid.into_iter().filter(|address| !self.shown.contains(address)));
         html! {
             fieldset.field {
                 legend.label { b.small { (labels.reached_at) } }
@@ -138,7 +137,7 @@ mod tests {
             RequestedLink { address: "192.0.2.1".into(), ..RequestedLink::default() }
         );
         let same = OwnAddresses {
-            chosen: current_links.iter().map(|k| k.address.clone()).collect(),
+            chosen: current_links.iter().map(|link| link.address.clone()).collect(),
             ..addresses
         };
         assert_eq!(same.to_set_links_request(&current_links, false), None);

@@ -13,7 +13,7 @@ use peerage_types::links::Priority;
 use serde::Deserialize;
 
 use crate::menu::Page;
-use crate::page::{render_field, with_error_status, with_inline_code};
+use crate::page::{render_field, try_page, with_error_status, with_inline_code};
 use crate::settings::change::TRY_SECONDS;
 use crate::view::View;
 use crate::widgets::input::bad_request;
@@ -86,17 +86,15 @@ fn format_links(links: &Links) -> String {
 }
 
 async fn render_links_page(view: &View, rejected: Option<(&str, &ApiError)>) -> Response {
-    let links = match view.call(GetLinks {}).await {
-        Ok(links) => links,
-        Err(error) => return view.render_error_page(&error),
-    };
+    let links = try_page!(view, view.call(GetLinks {}).await);
     let labels = &view.messages().nodes;
     let title = (labels.links_of)(&view.agent.names().0);
     // Show the rejected input again, unless it is empty: the button that keeps a trial is in a
     // separate form and submits no addresses.
-    let submitted =
-        rejected.map(|(submitted, _)| submitted).filter(|submitted| !submitted.is_empty());
-    let submitted = submitted.map_or_else(|| format_links(&links), str::to_owned);
+    let text = match rejected {
+        Some((submitted, _)) if !submitted.is_empty() => submitted.to_owned(),
+        _ => format_links(&links),
+    };
     let content = html! {
         p.crumb {
             a href="/" { (view.cluster_name()) }
@@ -126,7 +124,7 @@ async fn render_links_page(view: &View, rejected: Option<(&str, &ApiError)>) -> 
                             (render_field("links", labels.links, labels.links_help, &html! {
                                 // Browsers drop the first newline in a textarea.
                                 textarea.mono id="links" name="links" rows="5" spellcheck="false" required {
-                                    "\n" (submitted)
+                                    "\n" (text)
                                 }
                             }))
                             p.help { (with_inline_code(labels.links_mean)) }
@@ -177,10 +175,9 @@ mod tests {
         let parsed =
             parse_links(&format!("{}\r\n\r\n", shown.replace('\n', "\r\n")), &current_links)
                 .unwrap();
-        let parts: Vec<_> =
-            parsed.iter().map(|spec| (spec.address.clone(), spec.name.clone())).collect();
-        let expected = [("10.0.0.1:4747", None), ("10.0.1.1:4747", Some("storage".to_owned()))];
-        assert_eq!(parts, expected.map(|(address, name)| (address.to_owned(), name)));
+        let parts = parsed.iter().map(|link| (link.address.as_str(), link.name.as_deref()));
+        let expected = [("10.0.0.1:4747", None), ("10.0.1.1:4747", Some("storage"))];
+        assert_eq!(Vec::from_iter(parts), expected);
         assert_eq!(parsed[1].priority, Some(2));
     }
 }

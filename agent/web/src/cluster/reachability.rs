@@ -15,6 +15,7 @@ use peerage_server::api::List;
 use serde::Deserialize;
 
 use crate::menu::Page;
+use crate::page::try_page;
 use crate::view::View;
 
 /// Number of nodes per page.
@@ -92,57 +93,50 @@ pub(crate) async fn show_reachability(
 ) -> Response {
     let after = query.after.clone().unwrap_or_default();
     let limit = NonZeroU32::new(PAGE_SIZE);
-    let asked =
+    let reports =
         view.call(ListReach { after: query.after.clone(), limit, measure: query.measure }).await;
-    if query.measure && asked.is_ok() {
+    if query.measure && reports.is_ok() {
         // Redirect to the URL without `measure` now that the connections exist. An open page
         // reloads its URL periodically, and would otherwise measure every time.
         let page = format!("{}?after={}", Page::Reachability.path(), url_encoded(&after, false));
         return Redirect::to(&page).into_response();
     }
-    match render_connectivity(&view, &after, asked) {
-        Ok(content) => view.render_section_page(
-            Page::Reachability,
-            &html! { li { (view.messages().reachability.fact) } },
-            &Markup::default(),
-            &content,
-        ),
-        Err(error) => view.render_error_page(&error),
-    }
+    let content = try_page!(view, render_connectivity(&view, &after, reports));
+    let facts = html! { li { (view.messages().reachability.fact) } };
+    view.render_section_page(Page::Reachability, &facts, &Markup::default(), &content)
 }
 
 /// Renders the connectivity of the first nodes, or nothing if the user may not see it.
 pub(crate) async fn render_first_page(view: &View) -> Markup {
-    let asked = view
-        .call(ListReach { after: None, limit: NonZeroU32::new(PAGE_SIZE), measure: false })
-        .await;
-    render_connectivity(view, "", asked).unwrap_or_default()
+    let request = ListReach { after: None, limit: NonZeroU32::new(PAGE_SIZE), measure: false };
+    let reports = view.call(request).await;
+    render_connectivity(view, "", reports).unwrap_or_default()
 }
 
 fn render_connectivity(
     view: &View,
     after: &str,
-    asked: ApiResult<List<Reach>>,
+    reports: ApiResult<List<Reach>>,
 ) -> ApiResult<Markup> {
     let visibility = view.visibility_filter()?;
-    let rows = Vec::from_iter(asked?.all().into_iter().filter(|row| visibility.is_visible(row)));
+    let rows = Vec::from_iter(reports?.all().into_iter().filter(|row| visibility.is_visible(row)));
     let nodes = view.current_members().filter(|member| *member.name > *after);
     let nodes: Vec<&Member> = nodes.take(PAGE_SIZE as usize).collect();
     let cells = rows.iter().flat_map(|Reach { id, to, .. }| {
         to.iter().map(|to| ((id.clone(), to.id.clone()), ReachabilityCell::from_report(to)))
     });
-    let map = ReachabilityMatrix { cells: cells.collect(), nodes };
+    let matrix = ReachabilityMatrix { cells: cells.collect(), nodes };
     let labels = &view.messages().reachability;
-    let is_more =
-        view.current_members().filter(|member| *member.name > *after).count() > map.nodes.len();
+    let has_next_page =
+        view.current_members().filter(|member| *member.name > *after).count() > matrix.nodes.len();
     Ok(html! {
         div.stack {
-            (render_connectivity_problems(view, &map))
+            (render_connectivity_problems(view, &matrix))
             section.panel {
                 header {
                     h2 { (labels.matrix) }
                     span.acts {
-                        @if map.is_partly_unmeasured() {
+                        @if matrix.is_partly_unmeasured() {
                             a.btn.s-btn href={ (Page::Reachability.path()) "?measure=true&after=" (url_encoded(after, false)) } {
                                 (labels.measure)
                             }
@@ -150,14 +144,14 @@ fn render_connectivity(
                         @if !after.is_empty() {
                             a.btn.s-btn href=(Page::Reachability.path()) { (labels.first) }
                         }
-                        @if let Some(last) = map.nodes.last().filter(|_| is_more) {
+                        @if let Some(last) = matrix.nodes.last().filter(|_| has_next_page) {
                             a.btn.s-btn href={ (Page::Reachability.path()) "?after=" (url_encoded(&last.name, false)) } {
                                 (labels.next)
                             }
                         }
                     }
                 }
-                div.body { (render_matrix(view, &map)) }
+                div.body { (render_matrix(view, &matrix)) }
             }
         }
     })
@@ -165,29 +159,29 @@ fn render_connectivity(
 
 /// Renders the connectivity problems. Nodes that are offline for everyone are reported on other
 /// pages.
-fn render_connectivity_problems(view: &View, map: &ReachabilityMatrix<'_>) -> Markup {
+fn render_connectivity_problems(view: &View, matrix: &ReachabilityMatrix<'_>) -> Markup {
+    use ReachabilityCell::{Direct, Unreachable, Via};
     let labels = &view.messages().reachability;
-    let there: Vec<&Member> =
-        map.nodes.iter().filter(|node| node.state != MemberState::Down).copied().collect();
+    let online: Vec<&Member> =
+        matrix.nodes.iter().filter(|node| node.state != MemberState::Down).copied().collect();
+    // Each finding is a sentence and its remedy.
     let mut one_way = Vec::new();
     let mut apart = Vec::new();
     let mut relayed = Vec::new();
-    for (index, one) in there.iter().enumerate() {
-        for other in &there[index + 1..] {
-            match (map.cell_between(one, other), map.cell_between(other, one)) {
-                (ReachabilityCell::Unreachable, ReachabilityCell::Unreachable) => {
+    for (index, one) in online.iter().enumerate() {
+        for other in &online[index + 1..] {
+            match (matrix.cell_between(one, other), matrix.cell_between(other, one)) {
+                (Unreachable, Unreachable) => {
                     let found = (labels.apart)(&one.name, &other.name);
                     apart.push((found, labels.apart_how.to_owned()));
                 }
-                (
-                    ReachabilityCell::Unreachable,
-                    ReachabilityCell::Direct(_) | ReachabilityCell::Via(_),
-                ) => one_way.push(describe_one_way(view, one, other)),
-                (
-                    ReachabilityCell::Direct(_) | ReachabilityCell::Via(_),
-                    ReachabilityCell::Unreachable,
-                ) => one_way.push(describe_one_way(view, other, one)),
-                (ReachabilityCell::Via(via), _) | (_, ReachabilityCell::Via(via)) => {
+                (Unreachable, Direct(_) | Via(_)) => {
+                    one_way.push(describe_one_way(view, one, other))
+                }
+                (Direct(_) | Via(_), Unreachable) => {
+                    one_way.push(describe_one_way(view, other, one))
+                }
+                (Via(via), _) | (_, Via(via)) => {
                     let found = (labels.relayed)(&one.name, &other.name, &via);
                     relayed.push((found, (labels.relayed_how)(&via)));
                 }
@@ -195,12 +189,9 @@ fn render_connectivity_problems(view: &View, map: &ReachabilityMatrix<'_>) -> Ma
             }
         }
     }
-    let silent: Vec<&str> = there
-        .iter()
-        .filter(|node| !map.has_responded(node))
-        .map(|node| node.name.as_str())
-        .collect();
-    let silent = (!silent.is_empty() && there.len() > 1)
+    let silent = online.iter().filter(|node| !matrix.has_responded(node));
+    let silent = Vec::from_iter(silent.map(|node| node.name.as_str()));
+    let silent = (!silent.is_empty() && online.len() > 1)
         .then(|| ((labels.silent)(&silent.join(", ")), labels.silent_how.to_owned()));
     let kinds =
         [("fail", one_way), ("down", apart), ("warn", relayed), ("stale", Vec::from_iter(silent))];
@@ -231,7 +222,7 @@ fn describe_one_way(view: &View, from: &Member, to: &Member) -> (String, String)
     ((labels.one_way)(&from.name, &to.name), (labels.one_way_how)(&to.name))
 }
 
-fn render_matrix(view: &View, map: &ReachabilityMatrix<'_>) -> Markup {
+fn render_matrix(view: &View, matrix: &ReachabilityMatrix<'_>) -> Markup {
     let labels = &view.messages().reachability;
     html! {
         div.stack {
@@ -241,14 +232,14 @@ fn render_matrix(view: &View, map: &ReachabilityMatrix<'_>) -> Markup {
                     thead {
                         tr {
                             td.soft { (labels.from) }
-                            @for to in &map.nodes { th scope="col" { (to.name) } }
+                            @for to in &matrix.nodes { th scope="col" { (to.name) } }
                         }
                     }
                     tbody {
-                        @for from in &map.nodes {
+                        @for from in &matrix.nodes {
                             tr data-key=(from.id) {
                                 th scope="row" { (from.name) }
-                                @for to in &map.nodes { (render_matrix_cell(map, from, to)) }
+                                @for to in &matrix.nodes { (render_matrix_cell(matrix, from, to)) }
                             }
                         }
                     }
@@ -258,7 +249,7 @@ fn render_matrix(view: &View, map: &ReachabilityMatrix<'_>) -> Markup {
                 li { i.r1 { "0.4" } (labels.fast) } li { i.r2 { "2.1" } (labels.slow) }
                 li { i.r3 { "7.5" } (labels.slower) } li { i.via { "via" } (labels.through) }
                 li { i.no { "×" } (labels.unreached) } li { i.old { "?" } (labels.unknown) }
-                @if map.is_partly_unmeasured() {
+                @if matrix.is_partly_unmeasured() {
                     li { i { "–" } (view.messages().state.unmeasured) }
                 }
             }
@@ -266,11 +257,11 @@ fn render_matrix(view: &View, map: &ReachabilityMatrix<'_>) -> Markup {
     }
 }
 
-fn render_matrix_cell(map: &ReachabilityMatrix<'_>, from: &Member, to: &Member) -> Markup {
+fn render_matrix_cell(matrix: &ReachabilityMatrix<'_>, from: &Member, to: &Member) -> Markup {
     if from.id == to.id {
         return html! { td.me { "·" } };
     }
-    match map.cell_between(from, to) {
+    match matrix.cell_between(from, to) {
         ReachabilityCell::Direct(Some(rtt)) if rtt >= SLOWER_MS => {
             html! { td.r3 { (format!("{rtt:.1}")) } }
         }

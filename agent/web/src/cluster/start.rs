@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use crate::access::{administrator, identity};
 use crate::page::{
-    Width, render_field, render_panel, short_id, with_error_status, with_inline_code,
+    Width, render_field, render_panel, short_id, try_page, with_error_status, with_inline_code,
 };
 use crate::view::View;
 use crate::widgets::input::{FieldError, Input};
@@ -34,10 +34,7 @@ pub(crate) async fn render_start_page(
         // the start page.
         return view.render_error_page(error);
     }
-    let status = match view.call(GetStatus {}).await {
-        Ok(status) => status,
-        Err(error) => return view.render_error_page(&error),
-    };
+    let status = try_page!(view, view.call(GetStatus {}).await);
     let labels = &view.messages().start;
     let is_about_name = submitted.token.is_empty()
         && submitted.mistake.is_none()
@@ -133,12 +130,8 @@ pub(crate) async fn create_cluster(view: View, Form(form): Form<CreateClusterFor
     match view.call(CreateDataCenter { name: name.clone(), private: false }).await {
         Ok(_) => Redirect::to(administrator::PATH).into_response(),
         Err(error) => {
-            render_start_page(
-                &view,
-                StartPageInput { name: &name, ..StartPageInput::default() },
-                Some(&error),
-            )
-            .await
+            let submitted = StartPageInput { name: &name, ..StartPageInput::default() };
+            render_start_page(&view, submitted, Some(&error)).await
         }
     }
 }

@@ -5,7 +5,6 @@ use peerage_api::cluster_backups::check_passphrase_strength;
 use peerage_api::cluster_backups::schedule::{
     GetBackupSchedule, RemoveBackupSchedule, ScheduledBackups, SetBackupSchedule,
 };
-use peerage_api::settings::ListDocuments;
 use peerage_api::{ApiError, ApiResult, ErrorCode, Operation as _, Span};
 use serde::Deserialize;
 
@@ -29,14 +28,12 @@ pub(super) struct ScheduleForm {
 }
 
 pub(super) async fn save_or_remove(view: &View, form: &ScheduleForm) -> ApiResult<()> {
-    match form.remove {
-        true => view.call(RemoveBackupSchedule {}).await.map(drop),
-        false => save_and_back_up(view, form).await,
+    if form.remove {
+        return view.call(RemoveBackupSchedule {}).await.map(drop);
     }
-}
-
-async fn save_and_back_up(view: &View, form: &ScheduleForm) -> ApiResult<()> {
-    if !view.call(form.to_request()?).await?.due {
+    let saved = view.call(form.to_request()?).await?;
+    // An unchanged schedule makes no backup, but a request without fields does.
+    if !saved.due {
         view.call(SetBackupSchedule::default()).await?;
     }
     Ok(())
@@ -44,7 +41,7 @@ async fn save_and_back_up(view: &View, form: &ScheduleForm) -> ApiResult<()> {
 
 impl ScheduleForm {
     fn of(scheduled: Option<&ScheduledBackups>) -> Self {
-        let Some(scheduled @ ScheduledBackups { keep_within_s, .. }) = scheduled else {
+        let Some(scheduled) = scheduled else {
             return Self {
                 every: "1d".into(),
                 at: "02:00".into(),
@@ -52,17 +49,17 @@ impl ScheduleForm {
                 ..Self::default()
             };
         };
+        let default_within_s = scheduled.every_s.saturating_mul(scheduled.keep.into());
+        let keep_within = match scheduled.keep_within_s {
+            seconds if seconds == default_within_s => String::new(),
+            seconds => Span::seconds(seconds).to_string(),
+        };
         Self {
             storage: scheduled.storage.clone(),
             every: Span::seconds(scheduled.every_s).to_string(),
             at: scheduled.at.clone(),
             keep: scheduled.keep.to_string(),
-            keep_within: match *keep_within_s
-                == scheduled.every_s.saturating_mul(scheduled.keep.into())
-            {
-                true => String::new(),
-                false => Span::seconds(*keep_within_s).to_string(),
-            },
+            keep_within,
             ..Self::default()
         }
     }
@@ -148,9 +145,7 @@ fn render_status(view: &View, scheduled: Option<&ScheduledBackups>, is_live: boo
 
 async fn render_form(view: &View, form: &ScheduleForm, exists: bool) -> Markup {
     let labels = &view.messages().backup_schedule;
-    let storages = view
-        .visible_items(ListDocuments { prefix: "storage/".to_owned(), ..ListDocuments::default() })
-        .await;
+    let storages = view.visible_documents("storage/").await;
     let select = html! {
         select #storage name="storage" {
             @for id in storages.iter().filter_map(|storage| storage.path.strip_prefix("storage/")) { option selected[id == form.storage] { (id) } }

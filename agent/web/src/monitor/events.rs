@@ -9,6 +9,7 @@ use peerage_server::api::FeedEvent;
 use serde::Deserialize;
 
 use crate::menu::Page;
+use crate::page::try_page;
 use crate::view::View;
 use crate::widgets::filter::Filter;
 
@@ -17,6 +18,7 @@ const KEYS: [&str; 2] = ["kind", "node"];
 
 /// Number of events shown initially, and added by each request for older ones.
 const PAGE_SIZE: usize = 100;
+const SHOWN_MAX: usize = 4096;
 
 /// Event kinds shown by the "Problems" filter. The next two constants list those of the "Nodes" and
 /// "Permissions" filters.
@@ -52,17 +54,14 @@ pub(crate) struct EventListQuery {
 
 pub(crate) async fn show_events(view: View, Query(query): Query<EventListQuery>) -> Response {
     let filter = Filter::parse(&query.q, &KEYS);
-    let most = query.most.unwrap_or(PAGE_SIZE).clamp(1, 4096);
-    let latest = match &view.request_context.who {
-        Ok(caller) => view.agent.latest_events(caller, most, |event| {
+    let most = query.most.unwrap_or(PAGE_SIZE).clamp(1, SHOWN_MAX);
+    let latest = match view.caller() {
+        Some(caller) => view.agent.latest_events(caller, most, |event| {
             is_in_group(&query.of, event) && matches_filter(&view, &filter, event)
         }),
-        Err(_) => Ok(Vec::new()),
+        None => Ok(Vec::new()),
     };
-    let events = match latest {
-        Ok(events) => events,
-        Err(error) => return view.render_error_page(&error),
-    };
+    let events = try_page!(view, latest);
     let labels = &view.messages().events;
     let content = html! {
         section.panel {

@@ -20,6 +20,7 @@ pub(super) use self::node_power::render_power_buttons;
 pub(super) use self::page::render_unfinished_rollout;
 use super::menu::Page;
 use super::view::View;
+use crate::page::try_page;
 
 pub(super) fn routes() -> Router<Agent> {
     Router::new()
@@ -39,29 +40,21 @@ async fn show_cluster_updates(view: View) -> Response {
             (render_nodes(&view, &nodes))
         }
     };
-    view.render_section_page(
-        Page::Updates,
-        &html! { li { (view.messages().updates.fact) } },
-        &render_new_button(&view, ""),
-        &content,
-    )
+    let facts = html! { li { (view.messages().updates.fact) } };
+    view.render_section_page(Page::Updates, &facts, &render_new_button(&view, ""), &content)
 }
 
 async fn show_node_updates(view: View, Path(node): Path<String>) -> Response {
-    let details = match view.call(GetUpdates { node, ..GetUpdates::default() }).await {
-        Ok(details) => details,
-        Err(error) => return view.render_error_page(&error),
-    };
+    let updates = try_page!(view, view.call(GetUpdates { node, ..GetUpdates::default() }).await);
     let labels = &view.messages().updates;
-    let updates = &details;
-    let removals = details.removals.as_deref().unwrap_or_default();
+    let removals = updates.removals.as_deref().unwrap_or_default();
     let content = html! {
         header.head {
             div { h1 { (labels.updates) } ul.facts { li { (updates.node) } } }
             div.acts { (render_new_button(&view, &format!("?on={}", url_encoded(&updates.node, false)))) }
         }
         div.stack {
-            (render_nodes(&view, std::slice::from_ref(&details)))
+            (render_nodes(&view, std::slice::from_ref(&updates)))
             @if !updates.packages.is_empty() || !removals.is_empty() {
                 section.panel #packages aria-label=(labels.pending) {
                     table.list.cards {

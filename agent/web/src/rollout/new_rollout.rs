@@ -41,19 +41,10 @@ pub(super) async fn review_or_start(view: View, Form(form): Form<RolloutForm>) -
     let RolloutForm { drain, migrate, reboot, allow_removals, force, start, .. } = form;
     let command = form.command.clone();
     let on = form.on.trim().to_owned();
-    match view
-        .call(StartRollout {
-            command,
-            on,
-            drain,
-            migrate,
-            reboot,
-            allow_removals,
-            force,
-            dry_run: !start,
-        })
-        .await
-    {
+    let dry_run = !start;
+    let request =
+        StartRollout { command, on, drain, migrate, reboot, allow_removals, force, dry_run };
+    match view.call(request).await {
         Ok(_) if start => Redirect::to(page::PATH).into_response(),
         Ok(plan) => render_review(&view, &form, &plan),
         Err(error) => render_form(&view, &form, Some(&error)).await,

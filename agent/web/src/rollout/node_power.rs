@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 use super::page;
 use crate::menu::Page;
-use crate::page::{render_checkbox, with_error_status};
+use crate::page::{render_checkbox, try_page, with_error_status};
 use crate::view::View;
 
 pub(super) const PATH: &str = "/nodes/{node}/power/{action}";
@@ -23,7 +23,7 @@ pub(super) enum PowerAction {
     Shutdown,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Clone, Copy, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct PowerForm {
     drain: bool,
@@ -51,43 +51,42 @@ pub(super) async fn show_plan(
 pub(super) async fn start(
     view: View,
     Path((node, action)): Path<(String, PowerAction)>,
-    Form(PowerForm { drain, migrate, force }): Form<PowerForm>,
+    Form(form): Form<PowerForm>,
 ) -> Response {
-    let request = match view.find_member(&node) {
-        Ok(member) => StartRollout { drain, migrate, force, ..request(&member.id, action) },
-        Err(error) => return view.render_error_page(&error),
-    };
-    match view.call(request).await {
+    let member = try_page!(view, view.find_member(&node));
+    let PowerForm { drain, migrate, force } = form;
+    match view.call(StartRollout { drain, migrate, force, ..request(&member.id, action) }).await {
         Ok(_) => Redirect::to(page::PATH).into_response(),
-        Err(error) => render_page(&view, &node, action, Some(([drain, migrate], &error))).await,
+        Err(error) => render_page(&view, &node, action, Some((form, &error))).await,
     }
 }
 
 fn request(node: &str, action: PowerAction) -> StartRollout {
-    let command = [REBOOT, SHUTDOWN][action as usize].to_owned();
-    StartRollout { command, on: node.to_owned(), ..StartRollout::default() }
+    let command = match action {
+        PowerAction::Reboot => REBOOT,
+        PowerAction::Shutdown => SHUTDOWN,
+    };
+    StartRollout { command: command.to_owned(), on: node.to_owned(), ..StartRollout::default() }
 }
 
-/// `refused` is whether the refused request asked for a drain and for migrations, and its error.
+/// Renders the plan. `refused` is the form that was submitted, and its error.
 async fn render_page(
     view: &View,
     node: &str,
     action: PowerAction,
-    refused: Option<([bool; 2], &ApiError)>,
+    refused: Option<(PowerForm, &ApiError)>,
 ) -> Response {
-    let member = match view.find_member(node) {
-        Ok(member) => member,
-        Err(error) => return view.render_error_page(&error),
+    let member = try_page!(view, view.find_member(node));
+    // If only `force` overcomes an obstacle, show that obstacle above the forced plan.
+    let dry_run = StartRollout { dry_run: true, ..request(&member.id, action) };
+    let (plan, obstacle) = match view.call(dry_run.clone()).await {
+        Err(error) if error.code == ErrorCode::NeedsForce => {
+            (view.call(StartRollout { force: true, ..dry_run }).await, Some(error))
+        }
+        plan => (plan, None),
     };
-    let check =
-        |force| view.call(StartRollout { force, dry_run: true, ..request(&member.id, action) });
-    let mut plan = check(false).await;
-    let mut obstacle = None;
-    if plan.as_ref().is_err_and(|error| error.code == ErrorCode::NeedsForce) {
-        obstacle = std::mem::replace(&mut plan, check(true).await).err();
-    }
     let labels = &view.messages().updates;
-    let (asked, error) = refused.unzip();
+    let (submitted, error) = refused.unzip();
     let (title, means) = match action {
         PowerAction::Reboot => ((labels.reboot_named)(&member.name), labels.reboot_means),
         PowerAction::Shutdown => ((labels.shut_down_named)(&member.name), labels.shutdown_means),
@@ -102,8 +101,8 @@ async fn render_page(
                     div.body {
                         p { (means) }
                         @for note in &notes { p { b.say { (view.render_message(note)) } } }
-                        (render_checkbox("drain", labels.drain_first, labels.drain_help, asked.map_or(!notes.is_empty(), |[drain, _]| drain)))
-                        (render_checkbox("migrate", view.messages().migration.evacuate, view.messages().migration.evacuate_help, asked.is_some_and(|[_, migrate]| migrate)))
+                        (render_checkbox("drain", labels.drain_first, labels.drain_help, submitted.map_or(!notes.is_empty(), |form| form.drain)))
+                        (render_checkbox("migrate", view.messages().migration.evacuate, view.messages().migration.evacuate_help, submitted.is_some_and(|form| form.migrate)))
                         @if obstacle.is_some() { (render_checkbox("force", labels.force, labels.force_help, false)) }
                     }
                     div.foot {
@@ -114,8 +113,7 @@ async fn render_page(
             }
         }
     };
-    with_error_status(
-        error,
-        view.page_with_sidebar(&title, Page::Updates.guide_topic(), Some(&member.id), &content),
-    )
+    let response =
+        view.page_with_sidebar(&title, Page::Updates.guide_topic(), Some(&member.id), &content);
+    with_error_status(error, response)
 }

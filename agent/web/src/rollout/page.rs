@@ -90,10 +90,9 @@ async fn render_page(
         }
     };
     let back = html! { a.btn href=(Page::Updates.path()) { (labels.pending) } };
-    with_error_status(
-        error,
-        view.render_section_page(Page::Updates, &html! { li { (labels.fact) } }, &back, &content),
-    )
+    let response =
+        view.render_section_page(Page::Updates, &html! { li { (labels.fact) } }, &back, &content);
+    with_error_status(error, response)
 }
 
 /// Renders the latest rollout, unless it has ended or the user may not see it.

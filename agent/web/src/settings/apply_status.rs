@@ -13,7 +13,7 @@ use peerage_settings::TYPE;
 
 use super::change::home_url;
 use super::render_document_breadcrumbs;
-use crate::page::with_inline_code;
+use crate::page::{try_page, with_inline_code};
 use crate::view::View;
 
 pub(crate) async fn show_apply_status(view: View, Path(path): Path<String>) -> Response {
@@ -25,12 +25,8 @@ pub(crate) async fn show_apply_status(view: View, Path(path): Path<String>) -> R
 pub(crate) async fn send_test_message(view: View, Path(path): Path<String>) -> Response {
     let tested = view.call(TestTarget { path: path.clone() }).await;
     if let (Ok(tested), Some(_)) = (&tested, view.query_value("from")) {
-        return Redirect::to(&format!(
-            "{}?tested={}",
-            home_url(&view, &path),
-            url_encoded(&tested.node, false)
-        ))
-        .into_response();
+        let node = url_encoded(&tested.node, false);
+        return Redirect::to(&format!("{}?tested={node}", home_url(&view, &path))).into_response();
     }
     render_apply_status_page(view, path, Some(tested)).await
 }
@@ -40,13 +36,10 @@ async fn render_apply_status_page(
     path: String,
     tested: Option<Result<Tested, ApiError>>,
 ) -> Response {
-    let effects = match view.call(ListApplyStatus { path: path.clone() }).await {
-        Ok(effects) => effects.all(),
-        Err(error) => return view.render_error_page(&error),
-    };
+    let statuses = try_page!(view, view.call(ListApplyStatus { path: path.clone() }).await).all();
     let labels = &view.messages().settings;
     let title = (labels.effects_of)(&path);
-    let latest = effects.iter().filter_map(|effect| effect.stamp.as_ref()).max();
+    let latest = statuses.iter().filter_map(|status| status.stamp.as_ref()).max();
     let can_test = can_test_target(&view, &path).await;
     let content = html! {
         (render_document_breadcrumbs(&view, &path))
@@ -74,13 +67,13 @@ async fn render_apply_status_page(
                 table.cards {
                     thead { tr { th { (labels.node) } th { (labels.held_there) } th { (labels.programs_get) } } }
                     tbody {
-                        @for effect in &effects {
-                            tr data-key=(effect.id) {
-                                td.lead-c data-th=(labels.node) { b { (effect.name) } }
-                                td data-th=(labels.held_there) { (render_sync_badge(&view, effect, latest)) }
+                        @for status in &statuses {
+                            tr data-key=(status.id) {
+                                td.lead-c data-th=(labels.node) { b { (status.name) } }
+                                td data-th=(labels.held_there) { (render_sync_badge(&view, status, latest)) }
                                 td data-th=(labels.programs_get) {
-                                    @for usage in &effect.uses { (render_consumer_status(&view, effect, usage)) }
-                                    @if effect.answered && effect.uses.is_empty() {
+                                    @for usage in &status.uses { (render_consumer_status(&view, status, usage)) }
+                                    @if status.answered && status.uses.is_empty() {
                                         span.soft { (labels.not_used) }
                                     }
                                 }
@@ -105,21 +98,21 @@ async fn can_test_target(view: &View, path: &str) -> bool {
 }
 
 /// Renders whether a node has the newest version of the document.
-fn render_sync_badge(view: &View, effect: &NodeApplyStatus, latest: Option<&String>) -> Markup {
+fn render_sync_badge(view: &View, status: &NodeApplyStatus, latest: Option<&String>) -> Markup {
     let labels = &view.messages().settings;
     html! {
-        @if !effect.answered { span.s.stale { (labels.no_answer) } }
-        @else if effect.stamp.as_ref() == latest { span.s.pass { (labels.latest_state) } }
+        @if !status.answered { span.s.stale { (labels.no_answer) } }
+        @else if status.stamp.as_ref() == latest { span.s.pass { (labels.latest_state) } }
         @else { span.s.behind { (labels.older_state) } }
     }
 }
 
-fn render_consumer_status(view: &View, effect: &NodeApplyStatus, usage: &Use) -> Markup {
+fn render_consumer_status(view: &View, status: &NodeApplyStatus, usage: &Use) -> Markup {
     let labels = &view.messages().settings;
     html! {
         p {
             @if usage.by == Use::WARNING { span.s.wrap.warn { span { (view.render_message(&usage.at)) } } }
-            @else if usage.why.is_none() && usage.stamp == effect.stamp { span.s.pass { (render_destination(view, usage)) } }
+            @else if usage.why.is_none() && usage.stamp == status.stamp { span.s.pass { (render_destination(view, usage)) } }
             @else {
                 span.s.wrap.warn { span { (render_destination(view, usage)) " " (labels.not_as_set) } }
                 @if let Some(why) = &usage.why { span.sub2 { (view.render_phrase(why)) } }

@@ -10,18 +10,19 @@ use peerage_api::text::url_encoded;
 use serde::Deserialize;
 
 use super::document_url;
+use crate::page::try_page;
 use crate::view::View;
 use crate::widgets::value::format_value;
 
 /// Renders the notice that the destination of a document's secrets awaits approval. Empty if the
 /// document needs no approval.
 pub(crate) async fn render_approval_notice(view: &View, path: &str) -> Markup {
-    let all = view.visible_items(ListPendingApprovals { prefix: path.to_owned() }).await;
-    let Some(pending) = all.into_iter().find(|pending| pending.path == path) else {
+    let approvals = view.visible_items(ListPendingApprovals { prefix: path.to_owned() }).await;
+    let Some(pending) = approvals.into_iter().find(|pending| pending.path == path) else {
         return Markup::default();
     };
     let labels = &view.messages().settings;
-    let can_write = view.is_allowed(Privilege::SettingsModify.on(Resource::Setting(path)));
+    let can_write = view.can_modify_setting(path);
     let can_approve = can_write && view.is_allowed(Privilege::SecretsAudit.on(Resource::Anywhere));
     html! {
         div.notice.warned {
@@ -59,8 +60,6 @@ pub(crate) async fn approve_destination(
     Form(form): Form<ApprovalForm>,
 ) -> Response {
     let request = ApproveDestination { path, if_match: Some(form.etag), ..Default::default() };
-    match view.call(request).await {
-        Ok(approved) => Redirect::to(&document_url(&approved.path)).into_response(),
-        Err(error) => view.render_error_page(&error),
-    }
+    let approved = try_page!(view, view.call(request).await);
+    Redirect::to(&document_url(&approved.path)).into_response()
 }

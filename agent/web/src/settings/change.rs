@@ -22,6 +22,7 @@ use super::impact::{render_impact, render_impact_of_change};
 use super::network::render_attached_guests;
 use super::{document_url, render_document_breadcrumbs};
 use crate::menu::Page;
+use crate::page::{render_warning, try_page};
 use crate::view::View;
 use crate::widgets::form::{describe_value, field_label};
 
@@ -34,10 +35,8 @@ const POLL_WINDOW_SECONDS: u64 = 90;
 
 /// Fetches a document. Returns `None` if it does not exist.
 pub(crate) async fn fetch_document(view: &View, path: &str) -> ApiResult<Option<StampedDocument>> {
-    match view
-        .call(GetDocument { path: path.to_owned(), full: true, ..GetDocument::default() })
-        .await
-    {
+    let request = GetDocument { path: path.to_owned(), full: true, ..GetDocument::default() };
+    match view.call(request).await {
         Ok(document) => Ok(Some(document.make())),
         Err(error) if error.code == ErrorCode::NotFound => Ok(None),
         Err(error) => Err(error),
@@ -86,23 +85,23 @@ async fn find_own_change(
     let latest = changes.next()?;
     let is_latest = latest.stamp == stamp;
     let change = if is_latest { latest } else { changes.find(|change| change.stamp == stamp)? };
-    if change.actor != view.request_context.who.as_ref().ok()?.actor().who {
+    if change.actor != view.caller()?.actor().who {
         return None;
     }
     if !is_latest {
         return Some((change, None));
     }
-    let before = changes.next();
-    let undo = match before {
+    let undo = match changes.next() {
         Some(before) if !before.removed => Some(Undo::Revert(before.stamp)),
         // No earlier state is stored. If this change did not create the document, offer no undo. If
         // it did, undo by removing the document, but only if no field came from another change.
         None if !change.new => None,
         _ => {
-            let fields = fetch_document(view, path).await.ok()?.map(|document| document.fields);
-            fields
-                .filter(|fields| fields.keys().all(|field| change.set.contains_key(field)))
-                .map(|_| Undo::Remove)
+            let document = fetch_document(view, path).await.ok()?;
+            let has_only_own_fields = document.is_some_and(|document| {
+                document.fields.keys().all(|field| change.set.contains_key(field))
+            });
+            has_only_own_fields.then_some(Undo::Remove)
         }
     };
     Some((change, undo))
@@ -187,10 +186,8 @@ pub(crate) async fn undo_change(
     Form(StampForm { stamp }): Form<StampForm>,
 ) -> Response {
     // Read the ETag first, so that the undo fails instead of overwriting a concurrent change.
-    let if_match = match fetch_document(&view, &path).await {
-        Ok(document) => document.map(|document| document.etag),
-        Err(error) => return view.render_error_page(&error),
-    };
+    let if_match =
+        try_page!(view, fetch_document(&view, &path).await).map(|document| document.etag);
     let Some((_, Some(undo))) = find_own_change(&view, &path, &stamp).await else {
         let message = "this change cannot be undone, because the document was changed again since";
         let hint = "the document's history shows each change, and lets you roll back to it";
@@ -198,15 +195,12 @@ pub(crate) async fn undo_change(
     };
     let undone = match undo {
         Undo::Revert(stamp) => revert_document(&view, &path, stamp, if_match).await,
-        Undo::Remove => remove_document(&view, &path, if_match).await,
-    };
-    match undone {
-        Ok(written) => {
-            Redirect::to(&format!("{}&undone=true", receipt_url(&view, &path, &written)))
-                .into_response()
+        Undo::Remove => {
+            view.call(RemoveDocument { path: path.clone(), if_match, ..Default::default() }).await
         }
-        Err(error) => view.render_error_page(&error),
-    }
+    };
+    let written = try_page!(view, undone);
+    Redirect::to(&format!("{}&undone=true", receipt_url(&view, &path, &written))).into_response()
 }
 
 /// Makes a document's trial permanent, or ends it early.
@@ -215,21 +209,13 @@ pub(crate) async fn confirm_trial(
     Path(path): Path<String>,
     Form(KeepTrialForm { etag, roll_back }): Form<KeepTrialForm>,
 ) -> Response {
-    let written = match roll_back {
-        true => roll_back_trial(&view, &path, etag).await,
-        false => {
-            view.call(ConfirmTrial {
-                path: path.clone(),
-                if_match: Some(etag),
-                ..ConfirmTrial::default()
-            })
-            .await
-        }
+    let written = if roll_back {
+        roll_back_trial(&view, &path, etag).await
+    } else {
+        let if_match = Some(etag);
+        view.call(ConfirmTrial { path: path.clone(), if_match, ..ConfirmTrial::default() }).await
     };
-    match written {
-        Ok(written) => redirect_after_write(&view, &path, &written),
-        Err(error) => view.render_error_page(&error),
-    }
+    redirect_after_write(&view, &path, &try_page!(view, written))
 }
 
 /// Renders a document's unconfirmed changes, with the time that is left. If they have failed on any
@@ -288,10 +274,8 @@ async fn roll_back_trial(view: &View, path: &str, etag: String) -> ApiResult<Wri
     let trials =
         fetch_document(view, path).await?.map(|document| document.tried).unwrap_or_default();
     if trials.is_empty() {
-        return Err(ApiError::new(
-            ErrorCode::Changed,
-            "this change was already confirmed or reverted",
-        ));
+        let message = "this change was already confirmed or reverted";
+        return Err(ApiError::new(ErrorCode::Changed, message));
     }
     let mut set = Fields::new();
     let mut unset = Vec::new();
@@ -299,14 +283,8 @@ async fn roll_back_trial(view: &View, path: &str, etag: String) -> ApiResult<Wri
         unset.extend(tried.fields.into_iter().filter(|field| !tried.before.contains_key(field)));
         set.extend(tried.before);
     }
-    view.call(SetFields {
-        path: path.to_owned(),
-        set,
-        unset,
-        if_match: Some(etag),
-        ..SetFields::default()
-    })
-    .await
+    let if_match = Some(etag);
+    view.call(SetFields { path: path.to_owned(), set, unset, if_match, ..Default::default() }).await
 }
 
 /// Reverts a document to its state after an earlier change.
@@ -315,10 +293,8 @@ pub(crate) async fn handle_revert_form(
     Path(path): Path<String>,
     Form(StampForm { stamp }): Form<StampForm>,
 ) -> Response {
-    match revert_document(&view, &path, stamp, None).await {
-        Ok(written) => redirect_after_write(&view, &path, &written),
-        Err(error) => view.render_error_page(&error),
-    }
+    let written = try_page!(view, revert_document(&view, &path, stamp, None).await);
+    redirect_after_write(&view, &path, &written)
 }
 
 async fn revert_document(
@@ -331,34 +307,22 @@ async fn revert_document(
     view.call(Revert { path: path.to_owned(), stamp, if_match, wait, timeout }).await
 }
 
-async fn remove_document(
-    view: &View,
-    path: &str,
-    if_match: Option<String>,
-) -> ApiResult<WriteOutcome> {
-    let path = path.to_owned();
-    view.call(RemoveDocument { path, if_match, ..RemoveDocument::default() }).await
-}
-
 /// Shows a confirmation page on GET, and removes the document on POST.
-pub(crate) async fn confirm_or_remove_document(view: View, Path(path): Path<String>) -> Response {
+pub(crate) async fn confirm_or_remove(view: View, Path(path): Path<String>) -> Response {
     let force = view.query_value("force").is_some();
     if view.is_form_response {
-        return match view
-            .call(RemoveDocument { path: path.clone(), force, ..RemoveDocument::default() })
-            .await
-        {
-            Ok(written) => redirect_after_write(&view, &path, &written),
-            Err(error) => view.render_error_page(&error),
-        };
+        let request = RemoveDocument { path: path.clone(), force, ..RemoveDocument::default() };
+        let written = try_page!(view, view.call(request).await);
+        return redirect_after_write(&view, &path, &written);
     }
     let labels = &view.messages().settings;
     let title = (labels.remove_title)(&path);
-    let rehearsal =
+    // A dry run finds out whether other documents refer to this one.
+    let dry_run =
         ApplyDocuments { prune: Some(path.clone()), dry_run: true, ..ApplyDocuments::default() };
     let in_use = match Section::of(&path) {
         Some(_) => {
-            view.call(rehearsal).await.err().filter(|error| error.code == ErrorCode::NeedsForce)
+            view.call(dry_run).await.err().filter(|error| error.code == ErrorCode::NeedsForce)
         }
         None => None,
     };
@@ -369,7 +333,7 @@ pub(crate) async fn confirm_or_remove_document(view: View, Path(path): Path<Stri
             form.panel method="post" action={ "/remove-document/" (url_encoded(&path, true)) @if in_use.is_some() { "?force" } } {
                 div.body {
                     @if let Some(error) = &in_use {
-                        div.notice.warned { i.g.warn aria-hidden="true" {} div { p { b { (view.render_message(&error.message)) } } p { (labels.in_use_means) } } }
+                        (render_warning(html! { p { b { (view.render_message(&error.message)) } } p { (labels.in_use_means) } }))
                     }
                     p { (labels.remove_means) }
                     (render_impact(&view, ListImpact::of_write(&path, Fields::new())).await)

@@ -7,13 +7,12 @@ use peerage_access_proto::{Privilege, Resource};
 use peerage_api::settings::impact::concerns_vms;
 use peerage_api::settings::{Conflict, Edit, ListConflicts, SettleConflict, WrittenChange};
 use peerage_api::{ApiError, ApiResult, values};
-use peerage_server::api::Lazy;
 use serde::Deserialize;
 
 use super::change::redirect_after_write;
 use super::document_url;
 use crate::menu::Page;
-use crate::page::with_error_status;
+use crate::page::{try_page, with_error_status};
 use crate::view::View;
 use crate::widgets::input::bad_request;
 use crate::widgets::value::{format_inline, format_value, truncate};
@@ -78,13 +77,7 @@ async fn render_conflicts_page(
     error: Option<&ApiError>,
     choice: &ConflictForm,
 ) -> Response {
-    let listed = view.call(ListConflicts {}).await;
-    let (list, visibility) = match listed.and_then(|list| Ok((list, view.visibility_filter()?))) {
-        Ok(found) => found,
-        Err(error) => return view.render_error_page(&error),
-    };
-    let conflicts =
-        list.into_iter().map(Lazy::make).filter(|conflict| visibility.is_visible(conflict));
+    let conflicts = try_page!(view, view.iter_visible(ListConflicts {}).await);
     let conflicts: Vec<Conflict> = conflicts.take(SHOWN_MAX).collect();
     let labels = &view.messages().settings;
     let content = html! {
@@ -96,16 +89,15 @@ async fn render_conflicts_page(
             div.stack { @for conflict in &conflicts { (render_conflict_panel(view, conflict, choice)) } }
         }
     };
-    with_error_status(
-        error,
-        view.render_section_page(Page::Conflicts, &Markup::default(), &Markup::default(), &content),
-    )
+    let response =
+        view.render_section_page(Page::Conflicts, &Markup::default(), &Markup::default(), &content);
+    with_error_status(error, response)
 }
 
 fn render_conflict_panel(view: &View, conflict: &Conflict, choice: &ConflictForm) -> Markup {
     let labels = &view.messages().settings;
     let Conflict { path, field, winner, losers } = conflict;
-    let may_not = view.render_denied_notice(Privilege::SettingsModify.on(Resource::Setting(path)));
+    let denial = view.render_denied_notice(Privilege::SettingsModify.on(Resource::Setting(path)));
     let id = format!("{path} {field}");
     let typed = (choice.path == *path && choice.field == *field).then_some(&choice.value);
     html! {
@@ -118,7 +110,7 @@ fn render_conflict_panel(view: &View, conflict: &Conflict, choice: &ConflictForm
                     (render_competing_edit(view, winner, None, &id))
                     @for loser in losers { (render_competing_edit(view, &loser.edit, Some(&loser.change), &id)) }
                 }
-                @if may_not.is_none() {
+                @if denial.is_none() {
                     div.neither {
                         label.check { input type="radio" name="take" value=(OTHER); span { (labels.neither) } }
                         input.mono name="value" value=[typed] aria-label=(labels.value) spellcheck="false" autocomplete="off";
@@ -126,7 +118,7 @@ fn render_conflict_panel(view: &View, conflict: &Conflict, choice: &ConflictForm
                 }
             }
             div.foot {
-                @match may_not {
+                @match denial {
                     Some(why) => (why),
                     None => { button.btn.primary { (labels.settle) } span.why { (labels.settle_means) } }
                 }
@@ -144,13 +136,13 @@ fn render_competing_edit(
     conflict_id: &str,
 ) -> Markup {
     let labels = &view.messages().settings;
-    let shows = change.is_none();
+    let is_winner = change.is_none();
     let id = format!("{conflict_id} {}", edit.stamp);
     html! {
-        section.side.shows[shows] {
+        section.side.shows[is_winner] {
             header {
                 input type="radio" id=(id) name="take" value=(edit.stamp);
-                label for=(id) { b { (if shows { labels.shows_now } else { labels.does_not_show }) } }
+                label for=(id) { b { (if is_winner { labels.shows_now } else { labels.does_not_show }) } }
             }
             div.body {
                 p.value {

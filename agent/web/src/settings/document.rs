@@ -3,7 +3,7 @@
 //! Only fields that were changed in the form are written, so a concurrent edit of another field is
 //! preserved.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use axum::extract::{Form, Path};
 use axum::response::Response;
@@ -24,9 +24,9 @@ use super::lists::nodes_failing_trial;
 use super::section::{self, format_field, parse_form_value};
 use super::{document_url, render_document_breadcrumbs};
 use crate::menu::Page;
-use crate::page::{render_panel, with_error_status};
+use crate::page::{render_panel, try_page, with_error_status};
 use crate::view::View;
-use crate::widgets::form::describe_field;
+use crate::widgets::form::{describe_value, field_label};
 use crate::widgets::input::bad_request;
 use crate::widgets::value::{HIDDEN, format_value, truncate};
 
@@ -49,32 +49,28 @@ pub(crate) async fn render_stored_document(
     document: Option<&StampedDocument>,
 ) -> Response {
     let fields = document.iter().flat_map(|document| &document.fields);
-    let rows =
-        Vec::from_iter(fields.map(|(field, value)| {
-            Row::from_stored_value(field, &format_field(path, field, value))
-        }));
-    render_document_page(view, path, document, &rows, None, &Markup::default()).await
+    let rows = Vec::from_iter(fields.map(|(field, value)| {
+        let text = format_field(path, field, value);
+        Row { field: field.clone(), original: Some(text.clone()), value: text }
+    }));
+    RawForm { view, path, document, rows: &rows }.render(None, &Markup::default()).await
 }
 
 /// One row of the form.
 #[derive(Debug, Default, Clone)]
-pub(crate) struct Row {
-    pub(crate) field: String,
+struct Row {
+    field: String,
     /// The value when the page was rendered. `None` for a new field.
     original: Option<String>,
-    pub(crate) value: String,
+    value: String,
 }
 
 impl Row {
-    pub(crate) fn from_stored_value(field: &str, text: &str) -> Self {
-        Self { field: field.to_owned(), original: Some(text.to_owned()), value: text.to_owned() }
-    }
-
     fn is_changed(&self) -> bool {
         self.original_value() != self.value
     }
 
-    pub(crate) fn original_value(&self) -> &str {
+    fn original_value(&self) -> &str {
         self.original.as_deref().unwrap_or_default()
     }
 
@@ -84,17 +80,17 @@ impl Row {
     }
 }
 
-/// Parses a submitted form into its rows and its other fields.
-pub(crate) fn parse_rows(fields: Vec<(String, String)>) -> (Vec<Row>, BTreeMap<String, String>) {
+/// Parses a submitted form into its rows and the names of its other inputs, such as the button.
+fn parse_rows(fields: Vec<(String, String)>) -> (Vec<Row>, BTreeSet<String>) {
     let mut rows = Vec::<Row>::new();
-    let mut others = BTreeMap::new();
+    let mut others = BTreeSet::new();
     for (name, text) in fields {
         let text = text.replace("\r\n", "\n");
         match (name.as_str(), rows.last_mut()) {
             ("field", _) => rows.push(Row { field: text.trim().to_owned(), ..Row::default() }),
             ("was", Some(row)) => row.original = Some(text),
             ("value", Some(row)) => row.value = text,
-            _ => drop(others.insert(name, text)),
+            _ => _ = others.insert(name),
         }
     }
     rows.retain(|row| !row.is_blank());
@@ -102,15 +98,14 @@ pub(crate) fn parse_rows(fields: Vec<(String, String)>) -> (Vec<Row>, BTreeMap<S
 }
 
 /// Returns the fields that the changed rows set and unset.
-pub(crate) fn changed_fields(path: &str, rows: &[Row]) -> ApiResult<(Fields, Vec<String>)> {
+fn changed_fields(path: &str, rows: &[Row]) -> ApiResult<(Fields, Vec<String>)> {
     let mut set = Fields::new();
     let mut unset = Vec::new();
     for row in rows.iter().filter(|row| row.is_changed()) {
         if row.field.is_empty() {
-            return Err(bad_request(format!(
-                "enter a field name for the value {:?}",
-                truncate(&row.value, 40)
-            )));
+            let message =
+                format!("enter a field name for the value {:?}", truncate(&row.value, 40));
+            return Err(bad_request(message));
         }
         Field::named(&row.field).map_err(bad_request)?;
         if row.value.is_empty() {
@@ -132,42 +127,30 @@ pub(crate) async fn preview_or_save_document(
     Path(path): Path<String>,
     Form(fields): Form<Vec<(String, String)>>,
 ) -> Response {
-    let document = match fetch_document(&view, &path).await {
-        Ok(document) => document,
-        Err(error) => return view.render_error_page(&error),
-    };
-    let (rows, others) = parse_rows(fields);
+    let document = try_page!(view, fetch_document(&view, &path).await);
+    let (rows, buttons) = parse_rows(fields);
+    let form = RawForm { view: &view, path: &path, document: document.as_ref(), rows: &rows };
     let (set, unset) = match changed_fields(&path, &rows) {
-        Ok(wanted) => wanted,
-        Err(error) => {
-            let none = Markup::default();
-            return render_document_page(
-                &view,
-                &path,
-                document.as_ref(),
-                &rows,
-                Some(&error),
-                &none,
-            )
-            .await;
-        }
+        Ok(changes) => changes,
+        Err(error) => return form.render(Some(&error), &Markup::default()).await,
     };
-    if others.contains_key("again") || (set.is_empty() && unset.is_empty()) {
-        let labels = &view.messages().settings;
-        let notice = html! {
-            @if !others.contains_key("again") { p.soft role="status" { (labels.unchanged) } }
-        };
-        return render_document_page(&view, &path, document.as_ref(), &rows, None, &notice).await;
+    if buttons.contains("again") {
+        return form.render(None, &Markup::default()).await;
     }
-    let is_overtaken = rows.iter().any(|row| {
-        row.is_changed() && stored_text(&path, document.as_ref(), row) != row.original_value()
-    });
-    let is_seen = ["seen", "try"].iter().any(|button| others.contains_key(*button));
-    if !is_seen || is_overtaken {
-        return render_write_preview(&view, &path, document.as_ref(), &rows, None).await;
+    if set.is_empty() && unset.is_empty() {
+        let notice = html! { p.soft role="status" { (view.messages().settings.unchanged) } };
+        return form.render(None, &notice).await;
     }
+
+    let is_overtaken =
+        rows.iter().any(|row| row.is_changed() && form.stored_text(row) != row.original_value());
+    let is_confirmed = buttons.contains("seen") || buttons.contains("try");
+    if !is_confirmed || is_overtaken {
+        return form.render_preview(None).await;
+    }
+
     let if_match = document.as_ref().map(|document| document.etag.clone());
-    let try_for = others.contains_key("try").then(|| Span::seconds(TRY_SECONDS));
+    let try_for = buttons.contains("try").then(|| Span::seconds(TRY_SECONDS));
     let request =
         SetFields { path: path.clone(), set, unset, if_match, try_for, ..SetFields::default() };
     match view.call(request).await {
@@ -175,56 +158,211 @@ pub(crate) async fn preview_or_save_document(
         // A concurrent write changed the document. Show the preview again, based on the new values.
         Err(error) if error.code == ErrorCode::Changed => {
             let document = fetch_document(&view, &path).await.ok().flatten();
-            render_write_preview(&view, &path, document.as_ref(), &rows, None).await
+            RawForm { document: document.as_ref(), ..form }.render_preview(None).await
         }
-        Err(error) => {
-            render_write_preview(&view, &path, document.as_ref(), &rows, Some(&error)).await
-        }
+        Err(error) => form.render_preview(Some(&error)).await,
     }
 }
 
-async fn render_document_page(
-    view: &View,
-    path: &str,
-    document: Option<&StampedDocument>,
-    rows: &[Row],
-    error: Option<&ApiError>,
-    notice: &Markup,
-) -> Response {
-    let labels = &view.messages().settings;
-    let may_not = view.render_denied_notice(Privilege::SettingsModify.on(Resource::Setting(path)));
-    let contested = view.conflicting_fields(path).await;
-    let facts = html! {
-        @match document {
-            Some(document) => {
-                @let latest = document.meta.iter().flat_map(|meta| meta.values());
-                @if let Some(latest) = latest.max_by(|a, b| a.stamp.cmp(&b.stamp)) {
-                    li { (labels.changed) " " ((labels.by_on)(&latest.actor, &latest.writer)) }
+/// The form for the raw fields of a document.
+#[derive(Clone, Copy)]
+struct RawForm<'f> {
+    view: &'f View,
+    path: &'f str,
+    /// `None` if the document does not exist yet.
+    document: Option<&'f StampedDocument>,
+    rows: &'f [Row],
+}
+
+impl RawForm<'_> {
+    async fn render(self, error: Option<&ApiError>, notice: &Markup) -> Response {
+        let Self { view, path, document, .. } = self;
+        let labels = &view.messages().settings;
+        let denial =
+            view.render_denied_notice(Privilege::SettingsModify.on(Resource::Setting(path)));
+        let contested = view.conflicting_fields(path).await;
+        let facts = html! {
+            @match document {
+                Some(document) => {
+                    @let latest = document.meta.iter().flat_map(|meta| meta.values());
+                    @if let Some(latest) = latest.max_by(|a, b| a.stamp.cmp(&b.stamp)) {
+                        li { (labels.changed) " " ((labels.by_on)(&latest.actor, &latest.writer)) }
+                    }
+                }
+                None => { li { (labels.is_new) } }
+            }
+        };
+        let content = html! {
+            (render_document_breadcrumbs(view, path))
+            header.head {
+                div { h1 { (path) } ul.facts { (facts) } }
+                div.acts { (render_document_buttons(view, path, document)) }
+            }
+            div.stack {
+                (notice)
+                @if let Some(error) = error { (view.render_error(error)) }
+                (render_document_notices(view, path, document, &contested).await)
+                @match denial {
+                    Some(why) => (self.render_read_only(&why)),
+                    None if document.is_some_and(|document| is_too_large(&document.fields)) => {
+                        (self.render_read_only(&html! { p.soft { (labels.too_large) } }))
+                    }
+                    None => (self.render_editable(&contested)),
                 }
             }
-            None => { li { (labels.is_new) } }
-        }
-    };
-    let content = html! {
-        (render_document_breadcrumbs(view, path))
-        header.head {
-            div { h1 { (path) } ul.facts { (facts) } }
-            div.acts { (render_document_buttons(view, path, document)) }
-        }
-        div.stack {
-            (notice)
-            @if let Some(error) = error { (view.render_error(error)) }
-            (render_document_notices(view, path, document, &contested).await)
-            @match may_not {
-                Some(why) => (render_read_only_fields(view, path, document, &why)),
-                None if document.is_some_and(|document| is_too_large(&document.fields)) => {
-                    (render_read_only_fields(view, path, document, &html! { p.soft { (labels.too_large) } }))
+        };
+        with_error_status(error, view.page_with_sidebar(path, "settings", None, &content))
+    }
+
+    /// Renders the fields read-only, with the reason.
+    fn render_read_only(self, why: &Markup) -> Markup {
+        let Self { view, path, document, .. } = self;
+        let section = Section::of(path);
+        let type_name = document.and_then(|document| document.fields.get(TYPE)?.as_str());
+        let body = html! {
+            dl.kv {
+                @for (name, value) in document.iter().flat_map(|document| &document.fields) {
+                    dt { (field_label(view, section, type_name, name)) }
+                    dd.lines data-mark { (describe_value(view, section, name, value)) }
                 }
-                None => (render_document_form(view, path, document, rows, &contested)),
+            }
+            (why)
+        };
+        render_panel(view.messages().settings.fields, &body)
+    }
+
+    fn render_editable(self, contested: &[String]) -> Markup {
+        let Self { view, path, rows, .. } = self;
+        let labels = &view.messages().settings;
+        let blank = Row::default();
+        let new_rows = rows.iter().filter(|row| row.original.is_none());
+        let new_rows = new_rows.chain(std::iter::repeat_n(&blank, BLANK_ROWS));
+        html! {
+            form.panel method="post" action=(document_url(path)) {
+                header { h2 { (labels.fields) } }
+                div.body.fields {
+                    @for row in rows.iter().filter(|row| row.original.is_some()) {
+                        (self.render_input(row, contested.contains(&row.field)))
+                    }
+                    @for (index, row) in new_rows.enumerate() {
+                        div.join-in.further data-key={ "further-" (index) } {
+                            input.mono name="field" value=(row.field) aria-label=(labels.field)
+                                placeholder=(labels.another) spellcheck="false" autocomplete="off";
+                            input.mono name="value" value=(row.value) aria-label=(labels.value)
+                                placeholder=(labels.value) spellcheck="false" autocomplete="off";
+                        }
+                    }
+                    p.help { (labels.value_help) }
+                }
+                div.foot { button.btn.primary { (labels.preview) } }
             }
         }
-    };
-    with_error_status(error, view.page_with_sidebar(path, "settings", None, &content))
+    }
+
+    /// Returns the hint for a secret field, or `None` for any other.
+    fn secret_hint(self, field: &str) -> Option<&'static str> {
+        let labels = &self.view.messages().settings;
+        if self.document.and_then(|document| document.fields.get(field)).is_some_and(is_sealed) {
+            return Some(labels.secret_set);
+        }
+        is_secret(self.path, field).then_some(labels.secret_new)
+    }
+
+    /// Renders the input for an existing field. Live page updates do not overwrite it
+    /// while the user types.
+    fn render_input(self, row: &Row, is_contested: bool) -> Markup {
+        let labels = &self.view.messages().settings;
+        let id = format!("field-{}", row.field);
+        html! {
+            div.field data-key=(id) data-whole {
+                label for=(id) {
+                    code { (row.field) }
+                    @if is_contested { " " span.s.conflict { (labels.in_conflict) } }
+                }
+                input type="hidden" name="field" value=(row.field);
+                input type="hidden" name="was" value=(row.original_value());
+                @if let Some(secret) = self.secret_hint(&row.field) {
+                    // Browsers drop the first newline in a textarea.
+                    textarea.hidden-text id=(id) name="value" rows="2" placeholder=(secret) spellcheck="false"
+                        autocomplete="off" { "\n" (row.value) }
+                } @else if  row.value.contains('\n') || row.value.chars().count() > LONG_CHARS {
+                    // Browsers drop the first newline in a textarea.
+                    textarea id=(id) name="value" rows="4" spellcheck="false" { "\n" (row.value) }
+                } @else {
+                    input.mono id=(id) name="value" value=(row.value)
+                        spellcheck="false" autocomplete="off";
+                }
+                p.meanwhile role="status" { span.s.warn { (labels.meanwhile) } }
+            }
+        }
+    }
+
+    /// Returns the stored value of a row's field as text, or an empty string if it is unset.
+    fn stored_text(self, row: &Row) -> String {
+        let value = self.document.and_then(|document| document.fields.get(&row.field));
+        value.map(|value| format_field(self.path, &row.field, value)).unwrap_or_default()
+    }
+
+    /// Renders the preview of a write.
+    async fn render_preview(self, error: Option<&ApiError>) -> Response {
+        let Self { view, path, rows, .. } = self;
+        let labels = &view.messages().settings;
+        let changed: Vec<&Row> = rows.iter().filter(|row| row.is_changed()).collect();
+        let contested = view.conflicting_fields(path).await;
+        let content = html! {
+            (render_document_breadcrumbs(view, path))
+            header.head { h1 { (path) } }
+            div.stack {
+                @if let Some(error) = error { (view.render_error(error)) }
+                form.panel method="post" action=(document_url(path)) {
+                    header { h2 { (labels.would_change) } }
+                    div.body {
+                        dl.diff {
+                            @for row in &changed {
+                                @let stored = self.stored_text(row);
+                                dt { (row.field) }
+                                dd {
+                                    @if !stored.is_empty() { del { (stored) } }
+                                    @if self.secret_hint(&row.field).is_some() { ins { (HIDDEN) } }
+                                    @else if !row.value.is_empty() { ins { (row.value) } }
+                                    @if stored != row.original_value() { span.s.warn { (labels.meanwhile) } }
+                                    @if contested.contains(&row.field) { span.s.conflict { (labels.settles) } }
+                                }
+                            }
+                        }
+                        // Keep all rows in hidden fields, so that the user can return to the form. Set
+                        // `was` to the stored value that this preview shows, to detect later concurrent
+                        // changes.
+                        @for row in rows {
+                            @let stored = self.stored_text(row);
+                            @let value = if row.is_changed() { &row.value } else { &stored };
+                            input type="hidden" name="field" value=(row.field);
+                            @if row.original.is_some() || !stored.is_empty() { input type="hidden" name="was" value=(stored); }
+                            input type="hidden" name="value" value=(value);
+                        }
+                    }
+                    div.foot {
+                        @let save = (labels.save)(view.current_members().count());
+                        @if can_disconnect_hosts(path) {
+                            button.btn.primary name="try" value="true" { (labels.try_out) }
+                            button.btn name="seen" value="true" { (save) }
+                        } @else {
+                            button.btn.primary name="seen" value="true" { (save) }
+                            button.btn name="try" value="true" { (labels.try_out) }
+                        }
+                        button.btn name="again" value="true" { (labels.go_back) }
+                    }
+                }
+            }
+        };
+        with_error_status(error, view.page_with_sidebar(path, "settings", None, &content))
+    }
+}
+
+/// Returns whether a mistake in this document can disconnect hosts. If so, the form defaults to a
+/// trial write, which is rolled back unless confirmed.
+fn can_disconnect_hosts(path: &str) -> bool {
+    Section::of(path).is_some_and(|section| section.name.starts_with("network"))
 }
 
 /// Renders the buttons beside the heading of a document.
@@ -280,184 +418,4 @@ pub(crate) async fn render_document_notices(
 pub(crate) fn is_too_large(fields: &Fields) -> bool {
     fields.len() > ROWS_MAX
         || fields.values().map(|value| format_value(value).len()).sum::<usize>() > VALUES_BYTES_MAX
-}
-
-/// Renders the fields read-only, with the reason.
-fn render_read_only_fields(
-    view: &View,
-    path: &str,
-    document: Option<&StampedDocument>,
-    why: &Markup,
-) -> Markup {
-    let type_name = document.and_then(|document| document.fields.get(TYPE)?.as_str());
-    let body = html! {
-        dl.kv {
-            @for (name, value) in document.iter().flat_map(|document| &document.fields) {
-                @let (label, value) = describe_field(view, path, type_name, name, value);
-                dt { (label) } dd.lines data-mark { (value) }
-            }
-        }
-        (why)
-    };
-    render_panel(view.messages().settings.fields, &body)
-}
-
-fn render_document_form(
-    view: &View,
-    path: &str,
-    document: Option<&StampedDocument>,
-    rows: &[Row],
-    contested: &[String],
-) -> Markup {
-    let labels = &view.messages().settings;
-    let further = rows.iter().filter(|row| row.original.is_none());
-    let blank = Row::default();
-
-    let further = further.chain(std::iter::repeat_n(&blank, BLANK_ROWS));
-    html! {
-        form.panel method="post" action=(document_url(path)) {
-            header { h2 { (labels.fields) } }
-            div.body.fields {
-                @for row in rows {
-                    @if let Some(was) = &row.original {
-                        (render_field_input(view, row, was, contested.contains(&row.field), secret_hint(view, path, document, &row.field)))
-                    }
-                }
-                @for (index, row) in further.enumerate() {
-                    div.join-in.further data-key={ "further-" (index) } {
-                        input.mono name="field" value=(row.field) aria-label=(labels.field)
-                            placeholder=(labels.another) spellcheck="false" autocomplete="off";
-                        input.mono name="value" value=(row.value) aria-label=(labels.value)
-                            placeholder=(labels.value) spellcheck="false" autocomplete="off";
-                    }
-                }
-                p.help { (labels.value_help) }
-            }
-            div.foot { button.btn.primary { (labels.preview) } }
-        }
-    }
-}
-
-/// Returns the hint for a secret field, or `None` for any other.
-fn secret_hint(
-    view: &View,
-    path: &str,
-    document: Option<&StampedDocument>,
-    field: &str,
-) -> Option<&'static str> {
-    let labels = &view.messages().settings;
-    let stored = document.and_then(|document| document.fields.get(field));
-    match stored.is_some_and(is_sealed) {
-        true => Some(labels.secret_set),
-        false => is_secret(path, field).then_some(labels.secret_new),
-    }
-}
-
-/// Renders the input for an existing field. Live page updates do not overwrite it
-/// while the user types.
-fn render_field_input(
-    view: &View,
-    row: &Row,
-    was: &str,
-    is_contested: bool,
-    secret: Option<&str>,
-) -> Markup {
-    let labels = &view.messages().settings;
-    let id = format!("field-{}", row.field);
-    html! {
-        div.field data-key=(id) data-whole {
-            label for=(id) {
-                code { (row.field) }
-                @if is_contested { " " span.s.conflict { (labels.in_conflict) } }
-            }
-            input type="hidden" name="field" value=(row.field);
-            input type="hidden" name="was" value=(was);
-            @if let Some(secret) = secret {
-                // Browsers drop the first newline in a textarea.
-                textarea.hidden-text id=(id) name="value" rows="2" placeholder=(secret) spellcheck="false"
-                    autocomplete="off" { "\n" (row.value) }
-            } @else if  row.value.contains('\n') || row.value.chars().count() > LONG_CHARS {
-                // Browsers drop the first newline in a textarea.
-                textarea id=(id) name="value" rows="4" spellcheck="false" { "\n" (row.value) }
-            } @else {
-                input.mono id=(id) name="value" value=(row.value)
-                    spellcheck="false" autocomplete="off";
-            }
-            p.meanwhile role="status" { span.s.warn { (labels.meanwhile) } }
-        }
-    }
-}
-
-/// Returns the stored value of a row's field as text, or an empty string if it is unset.
-fn stored_text(path: &str, document: Option<&StampedDocument>, row: &Row) -> String {
-    let value = document.and_then(|document| document.fields.get(&row.field));
-    value.map(|value| format_field(path, &row.field, value)).unwrap_or_default()
-}
-
-/// Returns whether a mistake in this document can disconnect hosts. If so, the form defaults to a
-/// trial write, which is rolled back unless confirmed.
-fn can_disconnect_hosts(path: &str) -> bool {
-    Section::of(path).is_some_and(|section| section.name.starts_with("network"))
-}
-
-/// Renders the preview of a write.
-async fn render_write_preview(
-    view: &View,
-    path: &str,
-    document: Option<&StampedDocument>,
-    rows: &[Row],
-    error: Option<&ApiError>,
-) -> Response {
-    let labels = &view.messages().settings;
-    let changed: Vec<&Row> = rows.iter().filter(|row| row.is_changed()).collect();
-    let contested = view.conflicting_fields(path).await;
-    let content = html! {
-        (render_document_breadcrumbs(view, path))
-        header.head { h1 { (path) } }
-        div.stack {
-            @if let Some(error) = error { (view.render_error(error)) }
-            form.panel method="post" action=(document_url(path)) {
-                header { h2 { (labels.would_change) } }
-                div.body {
-                    dl.diff {
-                        @for row in &changed {
-                            @let now = stored_text(path, document, row);
-                            dt { (row.field) }
-                            dd {
-                                @if !now.is_empty() { del { (now) } }
-                                @let is_secret = is_secret(path, &row.field)
-                                    || document.and_then(|d| d.fields.get(&row.field)).is_some_and(is_sealed);
-                                @if is_secret { ins { (HIDDEN) } }
-                                @else if !row.value.is_empty() { ins { (row.value) } }
-                                @if now != row.original_value() { span.s.warn { (labels.meanwhile) } }
-                                @if contested.contains(&row.field) { span.s.conflict { (labels.settles) } }
-                            }
-                        }
-                    }
-                    // Keep all rows in hidden fields, so that the user can return to the form. Set
-                    // `was` to the stored value that this preview shows, to detect later concurrent
-                    // changes.
-                    @for row in rows {
-                        @let now = stored_text(path, document, row);
-                        @let value = if row.is_changed() { &row.value } else { &now };
-                        input type="hidden" name="field" value=(row.field);
-                        @if row.original.is_some() || !now.is_empty() { input type="hidden" name="was" value=(now); }
-                        input type="hidden" name="value" value=(value);
-                    }
-                }
-                div.foot {
-                    @let save = (labels.save)(view.current_members().count());
-                    @if can_disconnect_hosts(path) {
-                        button.btn.primary name="try" value="true" { (labels.try_out) }
-                        button.btn name="seen" value="true" { (save) }
-                    } @else {
-                        button.btn.primary name="seen" value="true" { (save) }
-                        button.btn name="try" value="true" { (labels.try_out) }
-                    }
-                    button.btn name="again" value="true" { (labels.go_back) }
-                }
-            }
-        }
-    };
-    with_error_status(error, view.page_with_sidebar(path, "settings", None, &content))
 }

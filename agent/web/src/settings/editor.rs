@@ -16,8 +16,11 @@ use super::document_url;
 use super::impact::render_impact;
 use super::lists::{load_documents, render_changes_in_progress, render_type_links};
 use crate::menu::Page;
+use crate::page::try_page;
 use crate::view::View;
-use crate::widgets::form::{Button, Draft, FormErrors, FormPage, render_refusals, render_review};
+use crate::widgets::form::{
+    Button, Draft, FormErrors, FormPage, FormStep, render_refusals, render_review,
+};
 
 type Pairs = Vec<(String, String)>;
 
@@ -30,18 +33,9 @@ fn find_section(name: &str) -> Result<&'static Section, ApiError> {
 
 /// Shows a document: as the form of its schema where that is possible, otherwise as raw fields.
 pub(crate) async fn show_document(view: View, Path(path): Path<String>) -> Response {
-    let document = match fetch_document(&view, &path).await {
-        Ok(document) => document,
-        Err(error) => return view.render_error_page(&error),
-    };
-    let section = Section::of(&path).filter(|section| {
-        section.id.is_some() == section.id_in(&path).is_some()
-            && view.query_value("raw").is_none()
-            && view.can_modify_setting(&path)
-    });
-    let Some(section) = section
-        .filter(|section| document.as_ref().is_none_or(|document| has_form(section, document)))
-    else {
+    let document = try_page!(view, fetch_document(&view, &path).await);
+    let wants_form = view.query_value("raw").is_none() && view.can_modify_setting(&path);
+    let Some(section) = form_section(&path, document.as_ref()).filter(|_| wants_form) else {
         return document::render_stored_document(&view, &path, document.as_ref()).await;
     };
     let id = section.id_in(&path).unwrap_or_default();
@@ -53,17 +47,21 @@ pub(crate) async fn show_document(view: View, Path(path): Path<String>) -> Respo
     };
     let mut draft = Draft::editing(section, id, &document.fields);
     draft.focus = view.query_value("field");
-    form_page(&view, &draft, Some(&document))
-        .await
-        .render(&view, &draft, &FormErrors::default())
-        .await
+    let page = form_page(&view, &draft, Some(&document)).await;
+    page.render(&view, &draft, &FormErrors::default()).await
 }
 
-/// Returns whether the form of `section` can show the document.
-fn has_form(section: &Section, document: &StampedDocument) -> bool {
+/// Returns the section of a document, if the section's form can show that document.
+fn form_section(path: &str, document: Option<&StampedDocument>) -> Option<&'static Section> {
+    let section = Section::of(path)?;
+    if section.id.is_some() != section.id_in(path).is_some() {
+        return None;
+    }
+    let Some(document) = document else { return Some(section) };
     let type_name = document.fields.get(TYPE).and_then(|name| name.as_str());
-    (section.types.is_empty() || type_name.is_some_and(|name| section.of_type(name).is_some()))
-        && !is_too_large(&document.fields)
+    let is_known_type =
+        section.types.is_empty() || type_name.is_some_and(|name| section.of_type(name).is_some());
+    (is_known_type && !is_too_large(&document.fields)).then_some(section)
 }
 
 /// Shows the form for a new document. The query can give its `type`, `id` and fields.
@@ -87,26 +85,23 @@ async fn render_new_form(
     query: &[(String, String)],
 ) -> Response {
     let type_name = query.iter().find(|pair| pair.0 == TYPE).map(|pair| pair.1.as_str());
-    let content = (
-        "content".to_owned(),
-        if type_name == Some("pbs") { "backup" } else { "images" }.to_owned(),
-    );
+    let content_type = if type_name == Some("pbs") { "backup" } else { "images" };
+    let content = ("content".to_owned(), content_type.to_owned());
     // A matcher without conditions would send every sign-in and every write.
     let severities = ("match-severity".to_owned(), "warning,error".to_owned());
     let draft = Draft::blank(section, type_name, &[query, &[content, severities]].concat());
     let mut page = form_page(view, &draft, None).await;
     // A VNet usually follows its zone, which may still await confirmation.
     if section.name == "network" {
-        page.notices =
-            render_changes_in_progress(view, load_documents(view, section).await.iter().collect())
-                .await;
+        let documents = load_documents(view, section).await;
+        page.notices = render_changes_in_progress(view, documents.iter().collect()).await;
     }
     if let Some(why) = view.render_denied_notice(Privilege::SettingsModify.on(Resource::Anywhere)) {
-        return page.render_around(view, &draft, false, &why);
+        return page.render_around(view, &draft, FormStep::Input, &why);
     }
     if draft.type_name.is_none() && !section.types.is_empty() {
         let types = html! { div.panel.body.type-links { (render_type_links(view, section, &format!("&id={}", url_encoded(&draft.id, false)))) } };
-        return page.render_around(view, &draft, false, &types);
+        return page.render_around(view, &draft, FormStep::Input, &types);
     }
     page.render(view, &draft, &FormErrors::default()).await
 }
@@ -117,10 +112,8 @@ pub(crate) async fn review_or_save(
     Path(section): Path<String>,
     Form(pairs): Form<Pairs>,
 ) -> Response {
-    let (mut draft, button) = match find_section(&section) {
-        Ok(section) => Draft::submitted(section, &pairs),
-        Err(error) => return view.render_error_page(&error),
-    };
+    let section = try_page!(view, find_section(&section));
+    let (mut draft, button) = Draft::submitted(section, &pairs);
     // An ID that is not valid is reported at its field.
     let is_valid_id = draft.section.id.is_none_or(|form| form.fits(&draft.id));
     let document = match fetch_document(&view, &draft.path()).await {
@@ -135,12 +128,14 @@ pub(crate) async fn review_or_save(
     let changes = draft.changes(&current);
     let mut errors = FormErrors::check(&view, &draft, &changes, &current);
     errors.check_ports(&view, &draft, &changes, &current).await;
+    if errors.is_empty() && changes.is_empty() {
+        page.notices =
+            html! { p.soft role="status" { (view.messages().settings.unchanged) } (page.notices) };
+    }
     if !errors.is_empty() || changes.is_empty() {
-        if errors.is_empty() {
-            page.notices = html! { p.soft role="status" { (view.messages().settings.unchanged) } (page.notices) };
-        }
         return page.render(&view, &draft, &errors).await;
     }
+
     let request = SetFields {
         path: draft.path(),
         set: changes.set.clone(),
@@ -149,7 +144,9 @@ pub(crate) async fn review_or_save(
         try_for: (button == Button::Try).then(|| Span::seconds(TRY_SECONDS)),
         ..SetFields::default()
     };
-    let outcome = match button == Button::Review || draft.has_overtaken(&changes, &current) {
+    // A field that someone else has written meanwhile is reviewed again.
+    let needs_review = button == Button::Review || draft.has_overtaken(&changes, &current);
+    let outcome = match needs_review {
         true => view.validate_write(request).await.map(|()| None),
         false => view.call(request).await.map(Some),
     };
@@ -157,12 +154,15 @@ pub(crate) async fn review_or_save(
         Ok(Some(written)) => redirect_after_write(&view, &draft.path(), &written),
         Ok(None) => {
             let refusals = render_refusals(&view, &draft, &changes, &current).await;
-            let mut fields = current.clone();
-            fields.retain(|name, _| !changes.unset.contains(name));
-            fields.extend(changes.set.clone());
+            let fields = changes.applied_to(&current);
             let impact = render_impact(&view, ListImpact::of_write(&draft.path(), fields)).await;
             let review = render_review(&view, &page.action, &mut draft, &changes, &current, true);
-            page.render_around(&view, &draft, true, &html! { (refusals) (impact) (review) })
+            page.render_around(
+                &view,
+                &draft,
+                FormStep::Review,
+                &html! { (refusals) (impact) (review) },
+            )
         }
         Err(error) => page.render(&view, &draft, &FormErrors::rejected(&draft, error)).await,
     }

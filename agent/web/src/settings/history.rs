@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{document_url, render_document_breadcrumbs};
-use crate::page::render_panel;
+use crate::page::{render_panel, try_page};
 use crate::view::View;
 use crate::widgets::form::{describe_value, field_label};
 use crate::widgets::value::format_value;
@@ -34,15 +34,12 @@ pub(crate) async fn show_history(
     Path(path): Path<String>,
     Query(query): Query<HistoryQuery>,
 ) -> Response {
-    let made = match view.call(GetHistory { path: path.clone() }).await {
-        Ok(entries) => entries.into_iter().map(Lazy::make),
-        Err(error) => return view.render_error_page(&error),
-    };
+    let history = try_page!(view, view.call(GetHistory { path: path.clone() }).await);
     let labels = &view.messages().settings;
     // Values may be large, so keep them only for the selected change.
     let mut entries = Vec::new();
     let mut chosen = None;
-    for mut entry in made.take(SHOWN_MAX) {
+    for mut entry in history.into_iter().map(Lazy::make).take(SHOWN_MAX) {
         if query.at.as_ref().is_none_or(|at| *at == entry.stamp) && chosen.is_none() {
             chosen = Some(entry.clone());
         }
@@ -84,17 +81,17 @@ fn render_history_entry(
     is_chosen: bool,
 ) -> Markup {
     let labels = &view.messages().settings;
-    let mut shows = Vec::new();
+    let mut still_in_effect = Vec::new();
     for field in entry.set.keys() {
         if !newer.iter().any(|later| later.set.contains_key(field) || later.unset.contains(field)) {
-            shows.push(label(view, path, field));
+            still_in_effect.push(label(view, path, field));
         }
     }
-    let tag = match shows.len() {
+    let tag = match still_in_effect.len() {
         0 => None,
         _ if !entry.current => None,
-        all if all == entry.set.len() => Some(labels.shows_now.to_owned()),
-        _ => Some((labels.still_shows)(&shows.join(", "))),
+        count if count == entry.set.len() => Some(labels.shows_now.to_owned()),
+        _ => Some((labels.still_shows)(&still_in_effect.join(", "))),
     };
     let url =
         format!("/history/{}?at={}", url_encoded(path, true), url_encoded(&entry.stamp, false));
@@ -112,23 +109,21 @@ fn render_history_entry(
 
 fn render_change_panel(view: &View, path: &str, entry: &HistoryEntry) -> Markup {
     let labels = &view.messages().settings;
-    render_panel(
-        labels.wrote,
-        &html! {
-            dl.kv {
-                dt { (labels.when) } dd { (view.render_relative_time(&entry.at)) (view.messages().shell.comma) ((labels.by_clock_of)(&entry.writer)) }
-                dt { (labels.who) } dd { (entry.actor) }
-            }
-            dl.diff {
-                @for (field, value) in &entry.set { dt { (label(view, path, field)) } dd { ins { (describe(view, path, field, value)) } } }
-                @for field in &entry.unset { dt { (label(view, path, field)) } dd { del { (labels.unset) } } }
-            }
-            @if entry.removed { p { (labels.removed) } }
-            @if !entry.left_out.is_empty() {
-                p.soft { ((labels.left_out)(&entry.left_out.join(", "))) }
-            }
-        },
-    )
+    let body = html! {
+        dl.kv {
+            dt { (labels.when) } dd { (view.render_relative_time(&entry.at)) (view.messages().shell.comma) ((labels.by_clock_of)(&entry.writer)) }
+            dt { (labels.who) } dd { (entry.actor) }
+        }
+        dl.diff {
+            @for (field, value) in &entry.set { dt { (label(view, path, field)) } dd { ins { (describe(view, path, field, value)) } } }
+            @for field in &entry.unset { dt { (label(view, path, field)) } dd { del { (labels.unset) } } }
+        }
+        @if entry.removed { p { (labels.removed) } }
+        @if !entry.left_out.is_empty() {
+            p.soft { ((labels.left_out)(&entry.left_out.join(", "))) }
+        }
+    };
+    render_panel(labels.wrote, &body)
 }
 
 /// Renders a preview of reverting the document to its state after `entry`.
@@ -152,7 +147,7 @@ async fn render_revert_preview(view: &View, path: &str, entry: &HistoryEntry) ->
                     None => p.small.soft { (labels.revert_means) },
                 }
             }
-            @if view.is_allowed(Privilege::SettingsModify.on(Resource::Setting(path))) {
+            @if view.can_modify_setting(path) {
                 form.foot method="post" action={ "/revert/" (url_encoded(path, true)) } {
                     input type="hidden" name="stamp" value=(entry.stamp);
                     button.btn.primary { (labels.revert) }
@@ -192,8 +187,6 @@ fn label<'f>(view: &View, path: &str, field: &'f str) -> &'f str {
 
 /// Describes a value. That of a document without a schema keeps its exact type.
 fn describe(view: &View, path: &str, field: &str, value: &Value) -> String {
-    Section::of(path).map_or_else(
-        || format_value(value),
-        |section| describe_value(view, Some(section), field, value),
-    )
+    let Some(section) = Section::of(path) else { return format_value(value) };
+    describe_value(view, Some(section), field, value)
 }

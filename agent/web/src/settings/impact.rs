@@ -6,6 +6,7 @@ use peerage_api::settings::impact::{DocumentStates, ListImpact, SECTIONS, concer
 use peerage_api::settings::{Fields, GetDocument, GetHistory, HistoryEntry, ListDocuments};
 use peerage_server::api::Lazy;
 
+use crate::page::render_warning;
 use crate::view::View;
 
 /// For how many seconds the confirmation of a write shows its effects. A live page is rendered
@@ -37,13 +38,10 @@ pub(crate) async fn render_impact(view: &View, request: Option<ListImpact>) -> M
     };
     html! {
         @for impact in &impacts {
-            div.notice.warned {
-                i.g.warn aria-hidden="true" {}
-                div {
-                    p { b { (view.render_message(&impact.message)) } }
-                    p { (view.render_message(&impact.hint)) }
-                }
-            }
+            (render_warning(html! {
+                p { b { (view.render_message(&impact.message)) } }
+                p { (view.render_message(&impact.hint)) }
+            }))
         }
     }
 }

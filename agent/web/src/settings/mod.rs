@@ -1,43 +1,53 @@
-//! The settings page, which lists the documents.
+//! The pages of the settings, and here All Settings, which lists every document.
+//!
+//! `lists` has a page for each section. `editor` edits a document with the form of its schema, and
+//! `document` edits one as raw fields. `change` handles what follows a write: undo, and trials.
 
-pub(crate) mod all_settings;
-pub(crate) mod apply_status;
-pub(crate) mod approval;
+mod all_settings;
+mod apply_status;
+mod approval;
 pub(crate) mod change;
-pub(crate) mod conflicts;
-pub(crate) mod document;
-pub(crate) mod editor;
-pub(crate) mod history;
+mod conflicts;
+mod document;
+mod editor;
+mod history;
 pub(crate) mod impact;
 pub(crate) mod lists;
 mod network;
 mod replication_status;
-pub(crate) mod reveal;
+mod reveal;
 mod section;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use axum::Router;
 use axum::extract::Query;
 use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::{get, post};
 use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
+use peerage_api::ApiResult;
 use peerage_api::settings::secrets::{
     BACKUP_SCHEDULE_PATH, ExposedSecret, ListExposed, USER_PATH_PREFIX,
 };
 use peerage_api::settings::{Conflict, Document, ListConflicts, ListDocuments};
 use peerage_api::text::url_encoded;
 use peerage_certs_proto::{ACCOUNTS, AUTHORITY};
-use peerage_server::api::Lazy;
+use peerage_server::api::{Agent, Lazy};
 use serde::Deserialize;
 use tokio::task::yield_now;
 
 use super::menu::Page;
-use super::page::{render_field, with_inline_code};
+use super::page::{redirect_home, render_field, render_warning, try_page, with_inline_code};
 use super::view::View;
 use crate::widgets::filter::Filter;
 use crate::widgets::form::render_summary;
+use crate::widgets::input::non_empty;
 use crate::widgets::table::{Column, SortKey};
 use crate::widgets::value::format_inline;
+
+/// Maximum number of sections in the navigation.
+const SECTIONS_MAX: usize = 24;
 
 /// Maximum number of documents shown.
 const SHOWN_MAX: usize = 500;
@@ -48,13 +58,41 @@ const SEARCHED_CHARS_MAX: usize = 4000;
 /// The query parameters of the page.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct SettingsListQuery {
+struct SettingsListQuery {
     /// The filter expression from the search box.
     q: String,
     /// The section: the part of a path before the first `/`.
     section: String,
     /// A document to open.
     path: Option<String>,
+}
+
+pub(super) fn routes() -> Router<Agent> {
+    Router::new()
+        .route("/settings", get(show_settings_list))
+        .route(
+            "/settings/{*path}",
+            get(editor::show_document).post(document::preview_or_save_document),
+        )
+        .route("/add/{*section}", get(editor::show_new_form))
+        .route("/edit/{*section}", get(editor::show_new_form).post(editor::review_or_save))
+        .route(
+            "/remove-document/{*path}",
+            get(change::confirm_or_remove).post(change::confirm_or_remove),
+        )
+        .route("/revert/{*path}", post(change::handle_revert_form).get(redirect_home))
+        .route("/undo/{*path}", post(change::undo_change).get(redirect_home))
+        .route("/confirm/{*path}", post(change::confirm_trial).get(redirect_home))
+        .route("/approve/{*path}", post(approval::approve_destination).get(redirect_home))
+        .route("/reveal/{*path}", post(reveal::reveal_secrets).get(redirect_home))
+        .route("/history/{*path}", get(history::show_history))
+        .route(
+            "/apply-status/{*path}",
+            get(apply_status::show_apply_status).post(apply_status::send_test_message),
+        )
+        .route("/conflicts", get(conflicts::show_conflicts).post(conflicts::resolve_conflict))
+        .merge(all_settings::routes())
+        .merge(lists::routes())
 }
 
 /// Returns the URL of a document's page.
@@ -97,70 +135,73 @@ impl View {
     /// Returns the conflicting fields of one document.
     pub(super) async fn conflicting_fields(&self, path: &str) -> Vec<String> {
         let conflicts = self.list_conflicts().await;
-        conflicts.filter(|(of, _)| of == path).map(|(_, field)| field).collect()
+        conflicts.filter(|(document, _)| document == path).map(|(_, field)| field).collect()
     }
 }
 
-pub(super) async fn show_settings_list(
-    view: View,
-    Query(query): Query<SettingsListQuery>,
-) -> Response {
-    if let Some(path) = query.path.as_deref().map(str::trim).filter(|path| !path.is_empty()) {
-        return Redirect::to(&document_url(path)).into_response();
-    }
-    let listed = view.call(ListDocuments { full: true, ..ListDocuments::default() }).await;
-    let (documents, visibility) =
-        match listed.and_then(|list| Ok((list, view.visibility_filter()?))) {
-            Ok(found) => found,
-            Err(error) => return view.render_error_page(&error),
-        };
-    let labels = &view.messages().settings;
-    let filter = Filter::parse(&query.q, &[]);
-    let mut sections = BTreeMap::new();
-    let mut shown = Vec::new();
-    let mut all = 0;
-    let mut matching = 0;
-    // Build the documents one at a time and keep only those shown, to bound memory.
-    for document in documents {
-        let document = document.make();
-        if !visibility.is_visible(&document) {
-            continue;
-        }
-        all += 1;
-        let section = section_of_path(&document.path).to_owned();
-        let is_in = query.section.is_empty() || section == query.section;
-        *sections.entry(section).or_insert(0) += 1;
-        // Yield, so that a long list does not starve other tasks.
-        yield_now().await;
-        if is_in && matches_filter(&filter, &document) {
-            matching += 1;
-            if shown.len() < SHOWN_MAX {
-                shown.push(document);
+/// The documents that the user may see, narrowed down by a query.
+#[derive(Default)]
+struct Listing {
+    total: usize,
+    total_by_section: BTreeMap<String, usize>,
+    matching: usize,
+    /// The first [`SHOWN_MAX`] of the matching documents.
+    shown: Vec<Document>,
+}
+
+impl Listing {
+    /// Builds the documents one at a time and keeps only those shown, to bound memory.
+    async fn load(view: &View, query: &SettingsListQuery) -> ApiResult<Self> {
+        let filter = Filter::parse(&query.q, &[]);
+        let request = ListDocuments { full: true, ..ListDocuments::default() };
+        let mut listing = Self::default();
+        for document in view.iter_visible(request).await? {
+            let section = section_of_path(&document.path);
+            let is_selected = query.section.is_empty() || section == query.section;
+            listing.total += 1;
+            *listing.total_by_section.entry(section.to_owned()).or_default() += 1;
+            // Yield, so that a long list does not starve other tasks.
+            yield_now().await;
+            if is_selected && matches_filter(&filter, &document) {
+                listing.matching += 1;
+                if listing.shown.len() < SHOWN_MAX {
+                    listing.shown.push(document);
+                }
             }
         }
+        Ok(listing)
     }
-    view.sort_rows(&mut shown, |document, column| match column {
-        "changed" => document
-            .meta
-            .iter()
-            .flat_map(|meta| meta.values())
-            .map(|field| SortKey::text(&field.stamp))
-            .max(),
-        _ => Some(SortKey::text(&document.path)),
+}
+
+async fn show_settings_list(view: View, Query(query): Query<SettingsListQuery>) -> Response {
+    if let Some(path) = query.path.as_deref().and_then(non_empty) {
+        return Redirect::to(&document_url(&path)).into_response();
+    }
+    let Listing { total, total_by_section, matching, mut shown } =
+        try_page!(view, Listing::load(&view, &query).await);
+    view.sort_rows(&mut shown, |document, column| {
+        let fields = document.meta.iter().flat_map(|meta| meta.values());
+        match column {
+            "changed" => fields.map(|field| SortKey::text(&field.stamp)).max(),
+            _ => Some(SortKey::text(&document.path)),
+        }
     });
+
+    let labels = &view.messages().settings;
     let contested: BTreeSet<_> = view.list_conflicts().await.map(|(path, _)| path).collect();
     let sees_all = view.is_allowed(Privilege::SettingsAudit.on(Resource::Path("/settings")));
+    let may_add = view.is_allowed(Privilege::SettingsModify.on(Resource::Anywhere));
     let buttons = html! {
         a.btn href=(Page::Conflicts.path()) { (view.messages().shell.conflicts) @if !contested.is_empty() { span.n.rift { (contested.len()) } } }
-        @if (sees_all || all > 0) && view.is_allowed(Privilege::SettingsModify.on(Resource::Anywhere)) { a.btn.primary href="#path" { (view.messages().forms.add) } }
+        @if (sees_all || total > 0) && may_add { a.btn.primary href="#path" { (view.messages().forms.add) } }
     };
-    let facts = html! { li { ((labels.documents)(all)) } };
+    let facts = html! { li { ((labels.documents)(total)) } };
     let content = html! {
-        @if all > 0 { (render_section_nav(&view, &query, &sections, all)) }
+        @if total > 0 { (render_section_nav(&view, &query, &total_by_section, total)) }
         div.stack {
             (render_exposed_secrets_notice(&view).await)
             section.panel {
-                @if all == 0 {
+                @if total == 0 {
                     div.nil { h2 { (if sees_all { labels.none } else { labels.none_visible }) }
                         p { (labels.none_how) }
                         div.cmd { code { "peerage settings list" } }
@@ -173,7 +214,7 @@ pub(super) async fn show_settings_list(
                                 aria-label=(labels.filter_label) spellcheck="false";
                         }
                         button.btn { (view.messages().nodes.apply) }
-                        span role="status" { ((view.messages().nodes.matching)(matching, all)) }
+                        span role="status" { ((view.messages().nodes.matching)(matching, total)) }
                     }
                     @if shown.is_empty() { div.nil { h2 { (labels.none_fits) } } }
                     @else { (render_document_table(&view, &shown, &contested)) }
@@ -196,24 +237,19 @@ async fn render_exposed_secrets_notice(view: &View) -> Markup {
     if exposed.is_empty() {
         return Markup::default();
     }
-    html! {
-        div.notice.warned {
-            i.g.warn aria-hidden="true" {}
-            div {
-                p { b { ((labels.exposed)(exposed.len())) } " " (labels.exposed_means) }
-                ul {
-                    @for ExposedSecret { path, field, known_to } in exposed.iter().take(SHOWN_MAX) {
-                        li {
-                            a href=(rotation_url(path)) { (path) } " " code { (field) } ": "
-                            @if known_to.is_empty() { (labels.known_to_none) }
-                            @else { ((labels.known_to)(&known_to.join(", "))) }
-                            @if let Some(remedy) = rotation_hint(view, path, field) { (labels.stop) " " (with_inline_code(&remedy)) }
-                        }
-                    }
+    render_warning(html! {
+        p { b { ((labels.exposed)(exposed.len())) } " " (labels.exposed_means) }
+        ul {
+            @for ExposedSecret { path, field, known_to } in exposed.iter().take(SHOWN_MAX) {
+                li {
+                    a href=(rotation_url(path)) { (path) } " " code { (field) } ": "
+                    @if known_to.is_empty() { (labels.known_to_none) }
+                    @else { ((labels.known_to)(&known_to.join(", "))) }
+                    @if let Some(remedy) = rotation_hint(view, path, field) { (labels.stop) " " (with_inline_code(&remedy)) }
                 }
             }
         }
-    }
+    })
 }
 
 /// Returns a hint with the command that replaces an exposed key of an ACME account or of the
@@ -228,19 +264,19 @@ fn rotation_hint(view: &View, path: &str, field: &str) -> Option<String> {
 
 /// Returns the URL of the page on which a secret can be replaced.
 fn rotation_url(path: &str) -> String {
-    match path.starts_with(USER_PATH_PREFIX) {
-        true => "/permissions".to_owned(),
-        false if path == BACKUP_SCHEDULE_PATH => Page::Backup.path().to_owned(),
-        false if path == AUTHORITY => "/ca".to_owned(),
-        false => document_url(path),
+    match path {
+        BACKUP_SCHEDULE_PATH => Page::Backup.path().to_owned(),
+        AUTHORITY => "/ca".to_owned(),
+        _ if path.starts_with(USER_PATH_PREFIX) => "/permissions".to_owned(),
+        _ => document_url(path),
     }
 }
 
 /// Returns whether a document matches a filter, by its path and the start of its fields.
 pub(super) fn matches_filter(filter: &Filter<'_>, document: &Document) -> bool {
-    let text =
-        || format!("{} {}", document.path, format_inline(&document.fields, SEARCHED_CHARS_MAX));
-    filter.matches(text, |_| String::new())
+    filter.matches_text(|| {
+        format!("{} {}", document.path, format_inline(&document.fields, SEARCHED_CHARS_MAX))
+    })
 }
 
 /// Returns the part of a path before the first `/`.
@@ -252,15 +288,15 @@ fn render_section_nav(
     view: &View,
     query: &SettingsListQuery,
     sections: &BTreeMap<String, usize>,
-    all: usize,
+    total: usize,
 ) -> Markup {
     let labels = &view.messages().settings;
     html! {
         nav.sub aria-label=(view.messages().shell.settings) {
             a href=(Page::Settings.path()) aria-current=[query.section.is_empty().then_some("page")] {
-                (labels.everything) " " small { (all) }
+                (labels.everything) " " small { (total) }
             }
-            @for (section, count) in sections.iter().take(24) {
+            @for (section, count) in sections.iter().take(SECTIONS_MAX) {
                 a href={ (Page::Settings.path()) "?section=" (url_encoded(section, false)) }
                     aria-current=[(*section == query.section).then_some("page")]
                 { (section) " " small { (count) } }
@@ -275,9 +311,15 @@ fn render_document_table(
     contested: &BTreeSet<String>,
 ) -> Markup {
     let labels = &view.messages().settings;
+    let columns = [
+        Column::new("path", labels.document),
+        Column::new("", labels.fields),
+        Column::new("changed", labels.changed),
+        Column::actions(view),
+    ];
     html! {
         table.cards.rows {
-            thead { tr { (view.render_headings(&[Column::new("path", labels.document), Column::new("", labels.fields), Column::new("changed", labels.changed), Column::actions(view)])) } }
+            thead { tr { (view.render_headings(&columns)) } }
             tbody data-calm {
                 @for document in documents {
                     @let latest = document.meta.iter().flat_map(|meta| meta.values());
@@ -312,9 +354,7 @@ fn render_new_document_form(view: &View) -> Markup {
             @match view.render_denied_notice(Privilege::SettingsModify.on(Resource::Anywhere)) {
                 Some(why) => { div.body { (why) } }
                 None => {
-                    div.body {
-                        (render_field("path", labels.path, labels.new_help, &path))
-                        }
+                    div.body { (render_field("path", labels.path, labels.new_help, &path)) }
                     div.foot { button.btn { (labels.open) } }
                 }
             }

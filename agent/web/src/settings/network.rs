@@ -4,6 +4,7 @@ use maud::{Markup, html};
 use peerage_api::ErrorCode;
 use peerage_api::network::{LinkState, ListAttachedGuests, ListInterfaces};
 
+use crate::page::render_warning;
 use crate::view::View;
 
 /// Maximum number of interfaces, or of nodes with guests, that are listed.
@@ -66,22 +67,19 @@ pub(super) async fn render_attached_guests(view: &View, path: &str) -> Markup {
     let nodes = view.visible_items(ListAttachedGuests { path: path.to_owned() }).await;
     html! {
         @if !nodes.is_empty() {
-            div.notice.warned {
-                i.g.warn aria-hidden="true" {}
-                div {
-                    @if nodes.iter().any(|node| node.ports.is_some()) { p { b { (labels.guests_lose_network) } } }
-                    @for node in nodes.iter().take(ROWS_MAX) {
-                        p {
-                            b { (node.node) } ": "
-                            @match node.ports {
-                                Some(ports) => { (node.guests.join(", ")) " (" ((labels.guest_ports)(ports)) ")" },
-                                None => (labels.guests_unknown),
-                            }
+            (render_warning(html! {
+                @if nodes.iter().any(|node| node.ports.is_some()) { p { b { (labels.guests_lose_network) } } }
+                @for node in nodes.iter().take(ROWS_MAX) {
+                    p {
+                        b { (node.node) } ": "
+                        @match node.ports {
+                            Some(ports) => { (node.guests.join(", ")) " (" ((labels.guest_ports)(ports)) ")" },
+                            None => (labels.guests_unknown),
                         }
                     }
-                    @if nodes.len() > ROWS_MAX { p { ((view.messages().guests.more)(nodes.len() - ROWS_MAX)) } }
                 }
-            }
+                @if nodes.len() > ROWS_MAX { p { ((view.messages().guests.more)(nodes.len() - ROWS_MAX)) } }
+            }))
         }
     }
 }

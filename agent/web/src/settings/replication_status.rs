@@ -20,11 +20,9 @@ impl View {
     /// Returns the number of members in sync with this node, and the total.
     pub(crate) fn sync_counts(&self) -> (usize, usize) {
         let Some(local_digest) = self.local_settings_digest() else { return (0, 0) };
-        let held = self
-            .current_members()
-            .filter(|member| sync_state(member, Some(local_digest)) == MemberSyncState::InSync)
-            .count();
-        (held, self.current_members().count())
+        let states = self.current_members().map(|member| sync_state(member, Some(local_digest)));
+        let in_sync = states.filter(|state| *state == MemberSyncState::InSync).count();
+        (in_sync, self.current_members().count())
     }
 
     /// Returns whether any member is still syncing the latest settings.
@@ -62,13 +60,13 @@ impl View {
             // user is not allowed to view this node.
             return Markup::default();
         }
-        let (count, all) = self.sync_counts();
-        let others: Vec<_> = self
+        let (in_sync, total) = self.sync_counts();
+        let lagging: Vec<_> = self
             .current_members()
-            .filter(|m| sync_state(m, local_digest) != MemberSyncState::InSync)
+            .filter(|member| sync_state(member, local_digest) != MemberSyncState::InSync)
             .collect();
         html! {
-            div.roll role="img" aria-label=((labels.held_roll)(count, all)) {
+            div.roll role="img" aria-label=((labels.held_roll)(in_sync, total)) {
                 @for member in self.current_members() {
                     @match sync_state(member, local_digest) {
                         MemberSyncState::InSync => { i {} }
@@ -78,16 +76,16 @@ impl View {
                 }
             }
             // While a sync is in progress, the page refreshes sooner.
-            p data-again[self.is_syncing()] { ((labels.held)(count, all)) }
-            @if !others.is_empty() {
+            p data-again[self.is_syncing()] { ((labels.held)(in_sync, total)) }
+            @if !lagging.is_empty() {
                 ul {
-                    @for member in others {
-                        @let absent = sync_state(member, local_digest) == MemberSyncState::Offline;
+                    @for member in lagging {
+                        @let is_offline = sync_state(member, local_digest) == MemberSyncState::Offline;
                         li {
-                            span.s.wrap.(if absent { "stale" } else { "turning" }) {
+                            span.s.wrap.(if is_offline { "stale" } else { "turning" }) {
                                 span {
                                     b { (member.name) } " "
-                                    (if absent { labels.offline } else { labels.taking })
+                                    (if is_offline { labels.offline } else { labels.taking })
                                 }
                             }
                         }

@@ -7,7 +7,7 @@ use maud::html;
 use peerage_api::settings::GetDocument;
 
 use super::{document_url, render_document_breadcrumbs};
-use crate::page::render_panel;
+use crate::page::{render_panel, try_page};
 use crate::view::View;
 use crate::widgets::value::format_value;
 
@@ -17,13 +17,8 @@ pub(crate) async fn reveal_secrets(view: View, Path(path): Path<String>) -> Resp
     if view.impersonator.is_some() {
         return view.render_error_page(&crate::impersonate::read_only_error());
     }
-    let document = match view
-        .call(GetDocument { path: path.clone(), reveal: true, ..GetDocument::default() })
-        .await
-    {
-        Ok(document) => document.make(),
-        Err(error) => return view.render_error_page(&error),
-    };
+    let request = GetDocument { path: path.clone(), reveal: true, ..GetDocument::default() };
+    let document = try_page!(view, view.call(request).await).make();
     let labels = &view.messages().settings;
     let fields = html! {
         dl.kv {

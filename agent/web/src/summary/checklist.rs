@@ -52,7 +52,7 @@ impl Step {
         Self::new(State::Done, Markup::default())
     }
 
-    fn saying(state: State, text: &str) -> Self {
+    fn with_text(state: State, text: &str) -> Self {
         Self::new(state, html! { p { (text) } })
     }
 
@@ -112,7 +112,7 @@ pub(super) async fn render_checklist(view: &View) -> Option<Markup> {
     };
     let backup = match &coverage {
         Some(coverage) => observe_backup(view, coverage),
-        None => Step::saying(State::Unknown, view.messages().setup.see_backup_page),
+        None => Step::with_text(State::Unknown, view.messages().setup.see_backup_page),
     };
     if backup.state == State::Done && !is_requested {
         return None;
@@ -173,7 +173,7 @@ fn render_step(view: &View, id: &str, title: &str, step: &Step) -> Markup {
 
 fn observe_hosts(view: &View, hosts: &Survey<'_>) -> Step {
     let labels = &view.messages().setup;
-    let silent = html! {
+    let unanswered = html! {
         @if !hosts.unknown.is_empty() {
             p { ((labels.no_answer)(&view.list_names(&hosts.unknown))) }
         }
@@ -182,7 +182,7 @@ fn observe_hosts(view: &View, hosts: &Survey<'_>) -> Step {
         let details = html! {
             p { (Need::Vms.describe_lack(view, &hosts.lacking)) }
             (hosts.render_remedy(view))
-            (silent)
+            (unanswered)
         };
         return Step::new(State::Open, details);
     }
@@ -190,7 +190,7 @@ fn observe_hosts(view: &View, hosts: &Survey<'_>) -> Step {
         return Step::done();
     }
     let details = html! {
-        (silent)
+        (unanswered)
         @if hosts.not_asked > 0 { p { ((labels.not_asked)(hosts.not_asked)) } }
     };
     Step::new(State::Unknown, details)
@@ -200,7 +200,7 @@ fn observe_second_node(view: &View) -> Step {
     if view.current_members().count() > 1 {
         return Step::done();
     }
-    let step = Step::saying(State::Open, view.messages().setup.node_how);
+    let step = Step::with_text(State::Open, view.messages().setup.node_how);
     match view.denial_reason(Privilege::MemberInvite.on(Resource::Root)) {
         None => step.with_link(JOIN_INFORMATION, view.messages().shell.invite),
         Some(_) => step,
@@ -210,11 +210,11 @@ fn observe_second_node(view: &View) -> Step {
 /// Returns the step for a storage or a network if it cannot be observed. Only a host that is set up
 /// lists them, and only those that the user may use.
 fn unobservable(view: &View, hosts: &Survey<'_>, section: &str) -> Option<Step> {
-    let is_seen = !hosts.ready.is_empty();
-    if !is_seen && !hosts.lacking.is_empty() {
-        return Some(Step::saying(State::Open, view.messages().setup.comes_with_setup));
+    let has_ready_host = !hosts.ready.is_empty();
+    if !has_ready_host && !hosts.lacking.is_empty() {
+        return Some(Step::with_text(State::Open, view.messages().setup.comes_with_setup));
     }
-    if !is_seen {
+    if !has_ready_host {
         return Some(Step::new(State::Unknown, Markup::default()));
     }
     let reason = view.denial_reason(Privilege::SettingsUse.on(Resource::Setting(section)))?;
@@ -231,7 +231,7 @@ fn observe_storage(view: &View, hosts: &Survey<'_>) -> Step {
         return Step::done();
     }
     let text = (view.messages().setup.no_disk_storage)(&view.list_names(&names));
-    let step = Step::saying(State::Open, &text);
+    let step = Step::with_text(State::Open, &text);
     if !view.can_modify_setting("storage") {
         return step;
     }
@@ -272,11 +272,11 @@ fn observe_vm(view: &View, coverage: &BackupCoverage, hosts: &Survey<'_>) -> Ste
     }
     let is_possible = hosts.ready.iter().any(|(_, setup)| !setup.storages.is_empty());
     let step = if !coverage.missing.is_empty() {
-        Step::saying(State::Unknown, &describe_missing_nodes(view, coverage))
+        Step::with_text(State::Unknown, &describe_missing_nodes(view, coverage))
     } else if is_possible {
-        Step::saying(State::Open, labels.vm_how)
+        Step::with_text(State::Open, labels.vm_how)
     } else {
-        Step::saying(State::Open, labels.needs_host)
+        Step::with_text(State::Open, labels.needs_host)
     };
     if is_possible { Step { button: render_create_button(view, None), ..step } } else { step }
 }
@@ -288,14 +288,14 @@ fn observe_backup(view: &View, coverage: &BackupCoverage) -> Step {
     }
     let Some(vm) = coverage.vms.first() else {
         let state = if coverage.missing.is_empty() { State::Open } else { State::Unknown };
-        return Step::saying(state, labels.needs_vm);
+        return Step::with_text(state, labels.needs_vm);
     };
 
     let step = Step::new(State::Open, Markup::default());
     let key = vm.uuid.to_string();
     let engine = vm.uuid.engine().as_str();
     let resource = Resource::Guest { node: &vm.node_id, engine, key: &key };
-    if view.denial_reason(Privilege::GuestBackup.on(resource)).is_some() {
+    if !view.is_allowed(Privilege::GuestBackup.on(resource)) {
         return step;
     }
     let url = format!("/guests/{}/{engine}/{key}/backups", vm.node_id);

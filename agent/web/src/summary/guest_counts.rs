@@ -37,20 +37,19 @@ impl ClusterGuests {
     /// Takes the counts from the node metadata. That of an offline node expires, and still counts
     /// the VMs that were recovered elsewhere, so its branch of the tree takes its place.
     pub(super) async fn count(view: &View) -> Self {
-        let mut counts = BTreeMap::from_iter(view.current_members().filter_map(|member| {
-            let summary = member.guests?;
+        let mut counts = BTreeMap::new();
+        for member in view.current_members() {
+            let Some(summary) = member.guests else { continue };
             let all = summary.vms as usize + summary.containers as usize;
-            let counts = match member.state {
+            let running = summary.running as usize;
+            let crashed = summary.crashed as usize;
+            let of_node = match member.state {
                 MemberState::Down => GuestCounts::unknown(all),
-                _ => GuestCounts {
-                    all,
-                    running: summary.running as usize,
-                    crashed: summary.crashed as usize,
-                    unknown: 0,
-                },
+                _ => GuestCounts { all, running, crashed, unknown: 0 },
             };
-            Some((member.id.clone(), counts))
-        }));
+            counts.insert(member.id.clone(), of_node);
+        }
+
         let outdated = view.current_members().filter(|member| {
             let has_vms = member.guests.is_some_and(|summary| summary.vms > 0);
             member.state == MemberState::Down && (has_vms || member.vitals_age_s.is_none())
@@ -60,11 +59,9 @@ impl ClusterGuests {
             timeout(FETCH_TIMEOUT, view.visible_items(request))
         });
         let branches = join_all(fetches).await.into_iter().flatten().flatten();
-        counts.extend(
-            branches
-                .filter(|branch| branch.known)
-                .map(|branch| (branch.id, GuestCounts::unknown(branch.guests.len()))),
-        );
+        for branch in branches.filter(|branch| branch.known) {
+            counts.insert(branch.id, GuestCounts::unknown(branch.guests.len()));
+        }
         Self(counts)
     }
 

@@ -27,30 +27,33 @@ pub(super) async fn render_health_panel(
 ) -> Markup {
     let labels = &view.messages().summary;
     let certs = CertAlerts::collect_alerts(view, &view.visible_items(ListCerts {}).await).await;
-    let (offline, unsure): (Vec<_>, Vec<_>) = view
-        .current_members()
-        .filter(|member| member.state != MemberState::Alive)
-        .partition(|member| match member.maintenance {
+    // A silent node is an error if it is down or its maintenance is overdue, and else a warning.
+    let silent = view.current_members().filter(|member| member.state != MemberState::Alive);
+    let (offline, suspect): (Vec<_>, Vec<_>) =
+        silent.partition(|member| match member.maintenance {
             Some(_) => member.is_overdue(view.agent.now_ms()),
             None => member.state == MemberState::Down,
         });
-    let mut items = Vec::from_iter(
-        offline
-            .iter()
-            .chain(&unsure)
-            .map(|member| render_silent_node(view, member, guests.of(member).unknown)),
-    );
-    items.extend(notice_items(view, certs.count > 0));
-    items.extend(view.visible_items(ListFormerNodes {}).await.iter().map(|document| {
+
+    let mut items = Vec::new();
+    for member in offline.iter().chain(&suspect) {
+        items.push(render_silent_node(view, member, guests.of(member).unknown));
+    }
+    for group in group_notices(view, certs.count > 0) {
+        items.push(render_notice(view, &group));
+    }
+    for document in view.visible_items(ListFormerNodes {}).await {
         let text = html! { p.say { (view.render_message(&document.message())) } p { (view.render_message(&document.hint())) } };
         let page = Page::listing(&document.path).unwrap_or(Page::Cluster);
-        render_item("warn", &text, &format!("{}?open={}", page.path(), url_encoded(&document.path, false)), page.label(view.language))
-    }));
+        let url = status_url(page, &document.path);
+        items.push(render_item("warn", &text, &url, page.label(view.language)));
+    }
     let conflicts = view.status().map_or(0, |status| status.settings.conflicts);
-    items.extend((conflicts > 0).then(|| {
+    if conflicts > 0 {
         let text = html! { p.say { ((labels.conflicts)(conflicts)) } p { (labels.one_shows) } };
-        render_item("conflict", &text, Page::Conflicts.path(), labels.settle)
-    }));
+        items.push(render_item("conflict", &text, Page::Conflicts.path(), labels.settle));
+    }
+
     let errors = offline.len() + certs.errors;
     let warnings = items.len() + certs.count - errors;
     html! {
@@ -63,7 +66,10 @@ pub(super) async fn render_health_panel(
             }
             ul.todo {
                 @for item in items.iter().take(ITEMS_MAX) { (item) }
-                @if items.len() > ITEMS_MAX { (render_item("warn", &html! { p { ((view.messages().guests.more)(items.len() - ITEMS_MAX)) } }, Page::Cluster.path(), view.messages().shell.nodes)) }
+                @if items.len() > ITEMS_MAX {
+                    @let more = (view.messages().guests.more)(items.len() - ITEMS_MAX);
+                    (render_item("warn", &html! { p { (more) } }, Page::Cluster.path(), view.messages().shell.nodes))
+                }
                 (certs.items)
                 (render_first_steps(view, has_checklist).await)
             }
@@ -93,56 +99,74 @@ fn render_silent_node(view: &View, member: &Member, unknown_guests: usize) -> Ma
     }
 }
 
-/// Returns an item for each notice, with all nodes that have it. Those about certificates are left out if `has_cert_alerts`,
+/// A notice, and all members that have it.
+struct NoticeGroup<'v> {
+    message: &'v str,
+    hint: Option<&'v str>,
+    members: Vec<&'v Member>,
+}
+
+/// Groups the notices by message. Those about certificates are left out if `has_cert_alerts`,
 /// because they would repeat them.
-fn notice_items(view: &View, has_cert_alerts: bool) -> Vec<Markup> {
+fn group_notices(view: &View, has_cert_alerts: bool) -> Vec<NoticeGroup<'_>> {
     let hidden = has_cert_alerts.then_some(NoticeTopic::Certificates.as_str());
-    let mut groups = Vec::<(&str, Option<&str>, Vec<&Member>)>::new();
+    let mut groups = Vec::<NoticeGroup>::new();
     for member in view.current_members() {
-        // Only this node's own status has the hints.
-        let mut notices = match view.status().filter(|_| member.is_self) {
-            Some(status) => {
-                let notices = status.notices.iter().filter(|notice| {
-                    notice.kind.as_deref().is_none_or(|kind| Some(kind) != hidden)
-                });
-                Vec::from_iter(notices.map(|notice| (&*notice.message, hint_to_show(notice))))
-            }
-            None => {
-                let notices = member.notices.iter().filter(|notice| Some(&*notice.kind) != hidden);
-                Vec::from_iter(notices.map(|notice| (&*notice.message, None)))
-            }
-        };
-        notices.extend(
-            member.unaccepted.as_deref().filter(|_| !member.accepted).map(|why| (why, None)),
-        );
-        for (message, hint) in notices {
-            match groups.iter_mut().find(|group| group.0 == message) {
+        for (message, hint) in notices_of(view, member, hidden) {
+            match groups.iter_mut().find(|group| group.message == message) {
                 Some(group) => {
-                    group.1 = group.1.or(hint);
-                    group.2.push(member);
+                    group.hint = group.hint.or(hint);
+                    group.members.push(member);
                 }
-                None => groups.push((message, hint, vec![member])),
+                None => groups.push(NoticeGroup { message, hint, members: vec![member] }),
             }
         }
     }
     groups
-        .into_iter()
-        .map(|(message, hint, members)| render_notice(view, message, hint, &members))
-        .collect()
 }
 
-fn render_notice(view: &View, message: &str, hint: Option<&str>, members: &[&Member]) -> Markup {
+/// Returns the message and the hint of each notice of a member, except those of the kind `hidden`.
+fn notices_of<'v>(
+    view: &'v View,
+    member: &'v Member,
+    hidden: Option<&str>,
+) -> Vec<(&'v str, Option<&'v str>)> {
+    // Only this node's own status has the hints.
+    let mut notices = match view.status() {
+        Some(status) if member.is_self => {
+            let shown = status
+                .notices
+                .iter()
+                .filter(|notice| hidden.is_none() || notice.kind.as_deref() != hidden);
+            Vec::from_iter(shown.map(|notice| (&*notice.message, hint_to_show(notice))))
+        }
+        _ => {
+            let shown = member.notices.iter().filter(|notice| Some(&*notice.kind) != hidden);
+            Vec::from_iter(shown.map(|notice| (&*notice.message, None)))
+        }
+    };
+    if !member.accepted
+        && let Some(why) = &member.unaccepted
+    {
+        notices.push((why, None));
+    }
+    notices
+}
+
+/// Returns the URL of `page` with the status of the document at `path` opened.
+fn status_url(page: Page, path: &str) -> String {
+    format!("{}?open={}", page.path(), url_encoded(path, false))
+}
+
+fn render_notice(view: &View, NoticeGroup { message, hint, members }: &NoticeGroup<'_>) -> Markup {
     let names = Vec::from_iter(members.iter().map(|member| member.name.as_str()));
     let text = html! {
         p { b.say { (view.list_names(&names)) } " " span.say { (view.render_message(message)) } }
         @if let Some(hint) = hint { p { (view.render_message(hint)) } }
     };
-    let named = linked_setting(message);
-    let (url, link) = match (named.filter(|(page, _)| view.can_open(*page)), members) {
-        (Some((page, path)), _) => (
-            format!("{}?open={}", page.path(), url_encoded(path, false)),
-            page.label(view.language).to_owned(),
-        ),
+    let setting = linked_setting(message).filter(|(page, _)| view.can_open(*page));
+    let (url, link) = match (setting, members.as_slice()) {
+        (Some((page, path)), _) => (status_url(page, path), page.label(view.language).to_owned()),
         (None, [member]) => {
             (format!("/nodes/{}", member.id), (view.messages().summary.look_at)(&member.name))
         }
@@ -155,14 +179,16 @@ fn render_notice(view: &View, message: &str, hint: Option<&str>, members: &[&Mem
 async fn render_first_steps(view: &View, has_checklist: bool) -> Markup {
     let labels = &view.messages().summary;
     let cluster = &view.messages().cluster;
-    if view.denial_reason(Privilege::AccessModify.on(Resource::Root)).is_some() {
+    if !view.is_allowed(Privilege::AccessModify.on(Resource::Root)) {
         return Markup::default();
     }
     let has_password =
         view.visible_items(ListUsers {}).await.iter().any(|listed| listed.user.password);
     html! {
         @if !has_password { (render_item("info", &html! { p { (cluster.no_administrator) } }, administrator::PATH, cluster.add_administrator)) }
-        @if !has_checklist && view.current_members().count() == 1 { (render_item("info", &html! { p { (labels.first_steps_how) } }, JOIN_INFORMATION, view.messages().shell.invite)) }
+        @if !has_checklist && view.current_members().count() == 1 {
+            (render_item("info", &html! { p { (labels.first_steps_how) } }, JOIN_INFORMATION, view.messages().shell.invite))
+        }
     }
 }
 

@@ -38,18 +38,8 @@ pub(super) async fn show_front_page(view: View) -> Response {
     if view.members().is_empty()
         && let Err(error) = view.call(ListMembers {}).await
     {
-        let node = view.permitted_nodes().first().map(|node| format!("/nodes/{}", node.id));
-        // Only the Data Center's menu leads to the images.
-        let images = Privilege::SettingsImages.on(Resource::Anywhere);
-        let node = node.filter(|_| view.denial_reason(images).is_some());
-        // Everyone may open Permissions, to see their own.
-        let page = Page::in_menu()
-            .filter(|page| view.can_open(*page))
-            .min_by_key(|page| *page == Page::Permissions);
-        // The account page shows a realm's new user who they are, and what they may do.
-        let is_new = view.own_realm_type().is_some() && page == Some(Page::Permissions);
-        return match node.as_deref().or(is_new.then_some("/account")).or(page.map(Page::path)) {
-            Some(url) => Redirect::to(url).into_response(),
+        return match fallback_url(&view) {
+            Some(url) => Redirect::to(&url).into_response(),
             None => view.render_error_page(&error),
         };
     }
@@ -75,13 +65,28 @@ pub(super) async fn show_front_page(view: View) -> Response {
     view.render_section_page(Page::Summary, &facts, &buttons, &content)
 }
 
+/// Returns the first page for a user who may see no member.
+fn fallback_url(view: &View) -> Option<String> {
+    // Only the Data Center's menu leads to the images.
+    let manages_images = view.is_allowed(Privilege::SettingsImages.on(Resource::Anywhere));
+    if !manages_images && let Some(node) = view.permitted_nodes().first() {
+        return Some(format!("/nodes/{}", node.id));
+    }
+    // Everyone may open Permissions, to see their own, so it comes last.
+    let pages = Page::in_menu().filter(|page| view.can_open(*page));
+    let page = pages.min_by_key(|page| *page == Page::Permissions)?;
+    // The account page shows a realm's new user who they are, and what they may do.
+    let is_new = view.own_realm_type().is_some() && page == Page::Permissions;
+    Some(if is_new { "/account" } else { page.path() }.to_owned())
+}
+
 /// Renders the description of the Data Center, for a user who may read the `options` setting.
 fn render_notes_panel(view: &View) -> Markup {
-    let requirement = Privilege::SettingsAudit.on(Resource::Setting("options"));
-    let text = view.options.get("description").and_then(|text| text.as_str());
-    let text = text.filter(|text| !text.trim().is_empty() && view.is_allowed(requirement));
-    let notes = text.map(render_untrusted_markdown);
-    notes.map(|notes| render_panel(view.messages().summary.notes, &notes)).unwrap_or_default()
+    let text = view.options.get("description").and_then(|text| text.as_str()).unwrap_or_default();
+    if text.trim().is_empty() || !view.can_read_setting("options") {
+        return Markup::default();
+    }
+    render_panel(view.messages().summary.notes, &render_untrusted_markdown(text))
 }
 
 fn render_tiles(
@@ -176,10 +181,7 @@ fn render_node_row(
 
 fn render_events_panel(view: &View) -> Markup {
     let labels = &view.messages().summary;
-    let caller = view.request_context.who.as_ref().ok();
-    let latest =
-        caller.and_then(|caller| view.agent.latest_events(caller, EVENTS_MAX, |_| true).ok());
-    let Some(latest) = latest else { return Markup::default() };
+    let Some(latest) = view.latest_events(EVENTS_MAX, |_| true) else { return Markup::default() };
     html! {
         section.panel {
             header.ruled { h2 { (labels.events_panel) } a href=(Page::Events.path()) { (labels.all_events) } }

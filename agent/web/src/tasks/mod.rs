@@ -20,6 +20,7 @@ use self::status::{CANCEL_PATH, cancel_task, render_badge, render_progress, stat
 pub(super) use self::status::{render_status, task_url};
 use super::menu::Page;
 use super::view::View;
+use crate::page::try_page;
 use crate::rollout::render_unfinished_rollout;
 use crate::widgets::input::non_empty;
 
@@ -41,66 +42,42 @@ pub(super) fn routes() -> Router<Agent> {
 async fn show_cluster_tasks(view: View) -> Response {
     let rollout = render_unfinished_rollout(&view).await;
     let content = html! { div.stack { (rollout) (render_task_list(&view, None, None).await) } };
-    view.render_section_page(
-        Page::Tasks,
-        &html! { li { (view.messages().tasks.fact) } },
-        &Markup::default(),
-        &content,
-    )
+    let facts = html! { li { (view.messages().tasks.fact) } };
+    view.render_section_page(Page::Tasks, &facts, &Markup::default(), &content)
 }
 
 async fn show_node_tasks(view: View, Path(node): Path<String>) -> Response {
-    let node = match view.find_node(&node) {
-        Ok(node) => node,
-        Err(error) => return view.render_error_page(&error),
-    };
-    let content = html! { (render_heading(&view, &node.name)) (render_task_list(&view, Some(&node.id), None).await) };
-    view.page_with_sidebar(
-        view.messages().tasks.tasks,
-        Page::Tasks.guide_topic(),
-        Some(&node.id),
-        &content,
-    )
+    let node = try_page!(view, view.find_node(&node));
+    let tasks = render_task_list(&view, Some(&node.id), None).await;
+    view.render_node_page(view.messages().tasks.tasks, Page::Tasks, node, &tasks)
 }
 
 async fn show_guest_tasks(
     view: View,
     Path((node, engine, key)): Path<(String, Engine, String)>,
 ) -> Response {
-    let guest = match view.load_guest(GetGuest { node, engine, key }).await {
-        Ok(detail) => detail.guest,
-        Err(error) => return view.render_error_page(&error),
-    };
+    let guest = try_page!(view, view.load_guest(GetGuest { node, engine, key }).await).guest;
     let access = view.agent.sign_in().rights().policy().access;
-    let has_migrated = guest.is_manageable()
-        && guest
-            .node_id
-            .parse()
-            .is_ok_and(|node| access.pve_hosts().hosts_of(&node, engine, &guest.key).len() > 1);
-    let tasks = render_task_list(
-        &view,
-        // A VM that has migrated has tasks on its former nodes too.
-        (!has_migrated).then_some(&guest.node_id),
-        Some(format!("guest/{engine}/{}", guest.key)),
-    )
-    .await;
-    view.render_guest_layout(&guest, &tasks)
-}
-
-fn render_heading(view: &View, name: &str) -> Markup {
-    html! { header.head { div { h1 { (view.messages().tasks.tasks) } ul.facts { li { (name) } } } } }
+    let hosts = guest
+        .node_id
+        .parse()
+        .map(|node| access.pve_hosts().hosts_of(&node, engine, &guest.key).len());
+    // A VM that has migrated has tasks on its former nodes too.
+    let has_migrated = guest.is_manageable() && hosts.is_ok_and(|count| count > 1);
+    let node = if has_migrated { None } else { Some(guest.node_id.as_str()) };
+    let subject = format!("guest/{engine}/{}", guest.key);
+    view.render_guest_layout(&guest, &render_task_list(&view, node, Some(subject)).await)
 }
 
 async fn render_task_list(view: &View, node: Option<&str>, subject: Option<String>) -> Markup {
     let labels = &view.messages().tasks;
+    let status = filter_value(view, "status").unwrap_or_default();
     let request = ListTasks {
         node: node.map(str::to_owned).or_else(|| filter_value(view, "node")),
         user: filter_value(view, "user"),
         action: filter_value(view, "action"),
         subject,
-        status: TaskStatus::ALL
-            .into_iter()
-            .find(|status| filter_value(view, "status").as_deref() == Some(status.as_str())),
+        status: TaskStatus::ALL.into_iter().find(|known| known.as_str() == status),
         since: filter_value(view, "since").and_then(|since| since.parse().ok()),
         before: filter_value(view, "before"),
         ..ListTasks::default()
@@ -113,14 +90,16 @@ async fn render_task_list(view: &View, node: Option<&str>, subject: Option<Strin
         Some(id) => Some(view.call(GetTask { id }).await),
         None => None,
     };
-    let (opened, error) =
-        opened.map_or((None, None), |result| (result.as_ref().ok().cloned(), result.err()));
+    let (opened, error) = match opened.transpose() {
+        Ok(task) => (task, None),
+        Err(error) => (None, Some(error)),
+    };
     let is_cheap = node.is_some() || view.current_members().count() <= BAR_NODES_MAX;
     let is_live = opened.iter().any(is_running) || is_cheap && page.tasks.iter().any(is_running);
     // A task that a link opens is shown even if newer ones have pushed it off the page.
-    let beyond = opened
+    let unlisted = opened
         .iter()
-        .filter(|opened| page.tasks.iter().all(|details| details.record.id != opened.record.id));
+        .filter(|opened| page.tasks.iter().all(|task| task.record.id != opened.record.id));
     html! {
         div.stack {
             @if let Some(error) = error { (view.render_error(&error)) }
@@ -130,7 +109,11 @@ async fn render_task_list(view: &View, node: Option<&str>, subject: Option<Strin
                 @if page.tasks.is_empty() && opened.is_none() { div.nil { p { (labels.none) } } } @else {
                     table.list.cards {
                         thead { tr { @for heading in [labels.time, view.messages().nodes.node, labels.user, labels.action, labels.target, labels.duration, view.messages().lists.status] { th { (heading) } } } }
-                        tbody { @for task in beyond.chain(&page.tasks) { (render_row(view, task, opened.as_ref().filter(|details| details.record.id == task.record.id))) } }
+                        tbody {
+                            @for task in unlisted.chain(&page.tasks) {
+                                (render_row(view, task, opened.as_ref().filter(|opened| opened.record.id == task.record.id)))
+                            }
+                        }
                     }
                 }
                 @if page.next.is_some() || filter_value(view, "before").is_some() {
@@ -148,8 +131,8 @@ fn filter_value(view: &View, name: &str) -> Option<String> {
     non_empty(&view.query_value(name)?)
 }
 
-fn is_running(details: &Task) -> bool {
-    details.record.status == TaskStatus::Running
+fn is_running(task: &Task) -> bool {
+    task.record.status == TaskStatus::Running
 }
 
 fn render_missing(view: &View, page: &TaskPage) -> Markup {
@@ -166,12 +149,16 @@ fn render_missing(view: &View, page: &TaskPage) -> Markup {
 fn render_filters(view: &View, with_node: bool) -> Markup {
     let labels = &view.messages().tasks;
     let spans = [("1h", labels.last_hour), ("24h", labels.last_day), ("168h", labels.last_week)];
+    let nodes = view.permitted_nodes().iter().map(|node| (node.name.as_str(), node.name.clone()));
+    let actions = OBJECTS.iter().map(|&(name, ..)| (name, action_label(view, name)));
+    let statuses =
+        TaskStatus::ALL.map(|status| (status.as_str(), status_badge(view, status).1.to_owned()));
     html! {
         form.tools.task-filters role="search" {
-            @if with_node { (render_select(view, "node", view.messages().nodes.node, labels.all_nodes, view.permitted_nodes().iter().map(|member| (member.name.as_str(), member.name.clone())).collect())) }
+            @if with_node { (render_select(view, "node", view.messages().nodes.node, labels.all_nodes, nodes.collect())) }
             input type="search" name="user" value=[view.query_value("user")] placeholder=(labels.user) aria-label=(labels.user) spellcheck="false";
-            (render_select(view, "action", labels.action, labels.any_action, OBJECTS.iter().map(|object| (object.0, action_label(view, object.0))).collect()))
-            (render_select(view, "status", view.messages().lists.status, labels.any_status, TaskStatus::ALL.map(|status| (status.as_str(), status_badge(view, status).1.to_owned())).into()))
+            (render_select(view, "action", labels.action, labels.any_action, actions.collect()))
+            (render_select(view, "status", view.messages().lists.status, labels.any_status, statuses.into()))
             (render_select(view, "since", labels.time, labels.any_time, spans.map(|(span, label)| (span, label.to_owned())).into()))
             button.btn { (view.messages().nodes.apply) }
         }
@@ -196,9 +183,9 @@ fn render_select(
 }
 
 /// Renders a task, and its output if it is `opened`.
-fn render_row(view: &View, details: &Task, opened: Option<&Task>) -> Markup {
+fn render_row(view: &View, task: &Task, opened: Option<&Task>) -> Markup {
     let labels = &view.messages().tasks;
-    let Task { time, node, record, .. } = details;
+    let Task { time, node, record, .. } = task;
     let url = view.url_with(&["open"], opened.is_none().then_some(("open", &record.id)));
     html! {
         tr id={ "t" (record.id) } {
@@ -208,7 +195,7 @@ fn render_row(view: &View, details: &Task, opened: Option<&Task>) -> Markup {
             td.lead-c { a.opener href={ (url) "#t" (record.id) } aria-expanded=(opened.is_some()) { (action_label(view, &record.action)) } }
             td.break { code { (record.target) } }
             td.nowrap { @if let Some(ms) = record.duration_ms { (view.format_duration(ms.div_ceil(1000))) } }
-            td { (render_status(view, details)) }
+            td { (render_status(view, task)) }
         }
         @if let Some(task) = opened {
             tr.detail data-key="output" { td colspan="7" {
@@ -248,33 +235,30 @@ async fn running_tasks(view: &View) -> Option<Vec<Task>> {
 async fn show_bar_contents(view: View) -> Response {
     let latest = ListTasks { limit: NonZeroU32::new(BAR_TASKS), ..ListTasks::default() };
     let (page, running) = tokio::join!(view.call(latest), running_tasks(&view));
-    let page = match page {
-        Ok(page) => page,
-        Err(error) => return view.render_error_page(&error),
-    };
+    let page = try_page!(view, page);
     let mut older = running.unwrap_or_default();
-    older.retain(|details| page.next.as_ref().is_some_and(|last| details.record.id < *last));
+    older.retain(|task| page.next.as_ref().is_some_and(|last| task.record.id < *last));
     let markup = html! {
         span #task-summary {
             (render_status_count(&view, &page.tasks, TaskStatus::Running))
             (render_status_count(&view, &page.tasks, TaskStatus::Failed))
-            @if let Some(details) = page.tasks.first() {
-                @let record = &details.record;
+            @if let Some(task) = page.tasks.first() {
+                @let record = &task.record;
                 span.newest data-running[record.status == TaskStatus::Running] {
-                    (view.messages().tasks.latest) (view.messages().forms.space) (render_badge(&view, details)) " · "
+                    (view.messages().tasks.latest) (view.messages().forms.space) (render_badge(&view, task)) " · "
                     (action_label(&view, &record.action)) " " code { (record.target) }
-                    " " (render_progress(&view, details))
+                    " " (render_progress(&view, task))
                 }
             }
         }
         div #task-rows { table { tbody {
-            @for details in page.tasks.iter().chain(&older) {
-                @let Task { time, node, record, .. } = details;
+            @for task in page.tasks.iter().chain(&older) {
+                @let Task { time, node, record, .. } = task;
                 tr data-key=(record.id) {
                     td { (view.render_time(time)) }
                     td.wide { (node) } td.wide { (record.user) }
                     td.break { a.opener href=(task_url(&record.id)) { (action_label(&view, &record.action)) } " " code { (record.target) } }
-                    td { (render_status(&view, details)) }
+                    td { (render_status(&view, task)) }
                 }
             }
         } } }
@@ -284,7 +268,7 @@ async fn show_bar_contents(view: View) -> Response {
 
 fn render_status_count(view: &View, tasks: &[Task], status: TaskStatus) -> Markup {
     let (class, label) = status_badge(view, status);
-    let count = tasks.iter().filter(|details| details.record.status == status).count();
+    let count = tasks.iter().filter(|task| task.record.status == status).count();
     let text = (view.messages().tasks.of_recent)(count, tasks.len(), &label.to_lowercase());
     html! { @if count > 0 { span.s.(class) { (text) } " " } }
 }

@@ -11,6 +11,7 @@ use serde::de::IgnoredAny;
 
 use super::actions::action_label;
 use crate::menu::Page;
+use crate::page::try_page;
 use crate::view::View;
 
 pub(super) const CANCEL_PATH: &str = "/tasks/{id}/cancel";
@@ -27,10 +28,10 @@ pub(super) fn status_badge(view: &View, status: TaskStatus) -> (&'static str, &'
     }
 }
 
-pub(super) fn render_badge(view: &View, details: &Task) -> Markup {
+pub(super) fn render_badge(view: &View, task: &Task) -> Markup {
     let labels = &view.messages().tasks;
-    let status = details.record.status;
-    let is_cancelled = details.job.as_ref().is_some_and(|job| job.cancelled_by.is_some());
+    let status = task.record.status;
+    let is_cancelled = task.job.as_ref().is_some_and(|job| job.cancelled_by.is_some());
     let (class, label) = status_badge(view, status);
     let label = match status {
         TaskStatus::Running if is_cancelled => labels.cancelling,
@@ -40,9 +41,9 @@ pub(super) fn render_badge(view: &View, details: &Task) -> Markup {
     html! { span.s.(class) { (label) } }
 }
 
-pub(super) fn render_progress(view: &View, details: &Task) -> Markup {
+pub(super) fn render_progress(view: &View, task: &Task) -> Markup {
     html! {
-        @if let Some(progress) = details.job.as_ref().and_then(|job| job.progress) {
+        @if let Some(progress) = task.job.as_ref().and_then(|job| job.progress) {
             progress max="100" value=(progress.percent()) aria-label=(view.messages().tasks.progress) {}
             small.soft { (progress.percent()) "%" }
         }
@@ -51,9 +52,9 @@ pub(super) fn render_progress(view: &View, details: &Task) -> Markup {
 
 impl View {
     /// Renders a task that the user has just started, above the page of what it changes.
-    pub(crate) fn render_task_notice(&self, details: &Task) -> Markup {
-        let record = &details.record;
-        let outcome = details.outcome::<IgnoredAny>();
+    pub(crate) fn render_task_notice(&self, task: &Task) -> Markup {
+        let record = &task.record;
+        let outcome = task.outcome::<IgnoredAny>();
         // The Hardware page shows the warnings of a change among those of the VM.
         let warnings =
             if record.action == "guest.set" { Vec::new() } else { warnings_in(&record.output) };
@@ -61,7 +62,7 @@ impl View {
         html! {
             section.panel.followed #job data-live[outcome.is_none()] aria-label=(self.messages().tasks.tasks) {
                 div.tools {
-                    div role="status" { (render_status(self, details)) }
+                    div role="status" { (render_status(self, task)) }
                     p.break #output {
                         @match (&outcome, last_line) {
                             (Some(Ok(_)), Some(line)) => (self.render_message(line)),
@@ -85,13 +86,13 @@ impl View {
     }
 }
 
-pub(crate) fn render_status(view: &View, details: &Task) -> Markup {
-    let record = &details.record;
-    let job = details.job.as_ref();
+pub(crate) fn render_status(view: &View, task: &Task) -> Markup {
+    let record = &task.record;
+    let job = task.job.as_ref();
     html! {
         div.task-status data-running[record.status == TaskStatus::Running] {
-            (render_badge(view, details))
-            (render_progress(view, details))
+            (render_badge(view, task))
+            (render_progress(view, task))
             @if job.is_some_and(|job| job.can_cancel) {
                 form method="post" action=(CANCEL_PATH.replace("{id}", &record.id)) {
                     button.btn.s-btn { (view.messages().shell.cancel) }
@@ -110,10 +111,7 @@ pub(crate) fn task_url(id: &str) -> String {
 pub(super) async fn cancel_task(view: View, Path(id): Path<String>) -> Response {
     let labels = &view.messages().tasks;
     let url = task_url(&id);
-    let accepted = match view.call(CancelTask { id }).await {
-        Ok(accepted) => accepted,
-        Err(error) => return view.render_error_page(&error),
-    };
+    let accepted = try_page!(view, view.call(CancelTask { id }).await);
     let content = html! {
         header.head { h1 { (labels.cancel_requested) } }
         section.panel #cancellation {

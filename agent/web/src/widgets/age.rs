@@ -8,6 +8,10 @@ use peerage_api::HumanDuration;
 
 use crate::view::View;
 
+fn since_epoch(rfc3339: &str) -> Option<Duration> {
+    humantime::parse_rfc3339(rfc3339).ok()?.duration_since(UNIX_EPOCH).ok()
+}
+
 impl View {
     /// Formats a duration in the user's language.
     pub(crate) fn format_duration(&self, seconds: u64) -> String {
@@ -22,13 +26,13 @@ impl View {
 
     /// Returns the seconds until a time: 0 if it has passed, `None` if it cannot be parsed.
     pub(crate) fn seconds_until(&self, rfc3339: &str) -> Option<u64> {
-        let at = humantime::parse_rfc3339(rfc3339).ok()?.duration_since(UNIX_EPOCH).ok()?;
+        let at = since_epoch(rfc3339)?;
         Some(at.saturating_sub(Duration::from_millis(self.agent.now_ms())).as_secs())
     }
 
     /// Returns the seconds since a time: 0 if it is in the future, `None` if it cannot be parsed.
     pub(crate) fn seconds_since(&self, rfc3339: &str) -> Option<u64> {
-        let at = humantime::parse_rfc3339(rfc3339).ok()?.duration_since(UNIX_EPOCH).ok()?;
+        let at = since_epoch(rfc3339)?;
         Some(Duration::from_millis(self.agent.now_ms()).saturating_sub(at).as_secs())
     }
 
@@ -52,9 +56,9 @@ impl View {
     pub(crate) fn render_relative_time(&self, rfc3339: &str) -> Markup {
         let labels = &self.messages().shell;
         let exact = rfc3339.get(..16).map(|minute| minute.replace('T', " ") + " UTC");
-        let at = humantime::parse_rfc3339(rfc3339).ok();
-        let at = at.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-        let (Some(exact), Some(at)) = (exact, at) else { return html! { (rfc3339) } };
+        let (Some(exact), Some(at)) = (exact, since_epoch(rfc3339)) else {
+            return html! { (rfc3339) };
+        };
         let now = Duration::from_millis(self.agent.now_ms());
         html! {
             time datetime=(rfc3339) title=(exact) {

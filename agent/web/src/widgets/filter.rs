@@ -12,26 +12,31 @@ impl<'f> Filter<'f> {
     /// Parses a filter. A `key:value` term is recognized only if the key is in `keys`; any other
     /// term is a plain search word.
     pub(crate) fn parse(text: &'f str, keys: &[&str]) -> Self {
-        let part = |word: &'f str| match word.split_once(':') {
+        let parse_term = |word: &'f str| match word.split_once(':') {
             Some((key, value)) if keys.contains(&key) && !value.is_empty() => {
                 (Some(key), value.to_lowercase())
             }
             _ => (None, word.to_lowercase()),
         };
-        Self(text.split_whitespace().take(WORDS_MAX).map(part).collect())
+        Self(text.split_whitespace().take(WORDS_MAX).map(parse_term).collect())
     }
 
-    /// Returns whether an item matches. `text` returns its searchable text, and `of` its value for
-    /// a key. Values match by prefix and words by substring, ignoring case.
+    /// Returns whether an item matches a filter without keys, by its searchable text.
+    pub(crate) fn matches_text(&self, text: impl Fn() -> String) -> bool {
+        self.matches(text, |_| String::new())
+    }
+
+    /// Returns whether an item matches, by its searchable text and its value for each key.
+    /// Values match by prefix and words by substring, ignoring case.
     pub(crate) fn matches(
         &self,
         text: impl Fn() -> String,
         value_for_key: impl Fn(&str) -> String,
     ) -> bool {
-        let all = OnceCell::new();
+        let lowercase_text = OnceCell::new();
         self.0.iter().all(|(key, wanted)| match key {
             Some(key) => value_for_key(key).to_lowercase().starts_with(wanted),
-            None => all.get_or_init(|| text().to_lowercase()).contains(wanted),
+            None => lowercase_text.get_or_init(|| text().to_lowercase()).contains(wanted),
         })
     }
 

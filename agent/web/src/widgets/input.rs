@@ -46,10 +46,10 @@ impl<'e> FieldError<'e> {
 
     /// Renders the error if it is about no field.
     pub(crate) fn render_general(view: &View, error: Option<&Self>) -> Markup {
-        error
-            .filter(|failure| failure.field.is_none())
-            .map(|failure| view.render_error(failure.error))
-            .unwrap_or_default()
+        match error {
+            Some(Self { field: None, error }) => view.render_error(error),
+            _ => Markup::default(),
+        }
     }
 
     /// Renders the error if it is about `field`, as the element `about-ID`.
@@ -95,6 +95,10 @@ impl<'i> Input<'i> {
 
     pub(crate) fn help(self, help: &'i str) -> Self {
         Self { help, ..self }
+    }
+
+    pub(crate) fn placeholder(self, example: &'i str) -> Self {
+        Self { example, ..self }
     }
 
     pub(crate) fn required(self) -> Self {

@@ -3,6 +3,7 @@
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::guests::Guest;
+use peerage_server::api::NodeOutline;
 
 use crate::menu::Page;
 use crate::view::View;
@@ -37,16 +38,24 @@ impl View {
         self.render_layout(title, topic, node, &menu, content)
     }
 
+    /// Renders a node's counterpart of the Data Center's `page`, with the node's name below its title.
+    pub(crate) fn render_node_page(
+        &self,
+        title: &str,
+        page: Page,
+        node: &NodeOutline,
+        content: &Markup,
+    ) -> Response {
+        let content = html! { header.head { div { h1 { (title) } ul.facts { li { (node.name) } } } } (content) };
+        self.page_with_sidebar(title, page.guide_topic(), Some(&node.id), &content)
+    }
+
     /// Renders a page of a guest, below the header with its state and actions.
     pub(crate) fn render_guest_layout(&self, guest: &Guest, content: &Markup) -> Response {
         let topic = Page::Guests.guide_topic();
-        self.render_layout(
-            &guest.name,
-            topic,
-            Some(&guest.node_id),
-            &self.render_guest_menu(guest),
-            &html! { (self.render_guest_header(guest)) (content) },
-        )
+        let menu = self.render_guest_menu(guest);
+        let content = html! { (self.render_guest_header(guest)) (content) };
+        self.render_layout(&guest.name, topic, Some(&guest.node_id), &menu, &content)
     }
 
     fn render_layout(
@@ -70,13 +79,13 @@ impl View {
 
     /// Renders how many nodes are in sync.
     fn render_sync_summary(&self) -> Markup {
-        let (in_sync, all) = self.sync_counts();
-        let glyph = match (in_sync == all, self.is_syncing()) {
+        let (in_sync, total) = self.sync_counts();
+        let glyph = match (in_sync == total, self.is_syncing()) {
             (true, _) => "pass",
             (_, true) => "turning",
             _ => "stale",
         };
-        html! { @if all > 0 { span.s.(glyph) { ((self.messages().shell.in_step)(in_sync, all)) } } }
+        html! { @if total > 0 { span.s.(glyph) { ((self.messages().shell.in_step)(in_sync, total)) } } }
     }
 }
 

@@ -46,8 +46,8 @@ impl View {
         let Ok(caller) = &self.request_context.who else { return Markup::default() };
         let Ok(node) = guest.node_id.parse() else { return Markup::default() };
         let access = self.agent.sign_in().rights().policy().access;
-        let own = access.pools_of(node, guest.engine, &guest.key).sure.map(|id| id.to_string());
-        let Some(id) = own else { return Markup::default() };
+        let pools = access.pools_of(node, guest.engine, &guest.key);
+        let Some(id) = pools.sure.map(|id| id.to_string()) else { return Markup::default() };
         let visible = self.agent.pools_of_tree(caller, &[]);
         html! {
             @if let Some(pool) = visible.iter().find(|pool| pool.id == id) {

@@ -43,10 +43,9 @@ impl SortKey {
         let mut rest = text;
         while let Some(first) = rest.chars().next() {
             let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-            key.extend(std::iter::repeat_n(
-                '0',
-                if digits > 0 { DIGITS.saturating_sub(digits) } else { 0 },
-            ));
+            if digits > 0 {
+                key += &"0".repeat(DIGITS.saturating_sub(digits));
+            }
             let (head, tail) = rest.split_at(digits.max(first.len_utf8()));
             key.extend(head.chars().flat_map(char::to_lowercase));
             rest = tail;
@@ -56,11 +55,8 @@ impl SortKey {
 
     /// Returns the key of a number that is not negative. A missing one comes first.
     pub(crate) fn number(number: Option<f64>) -> Self {
-        Self(
-            number
-                .map(|number| format!("{number:0width$.4}", width = DIGITS + 5))
-                .unwrap_or_default(),
-        )
+        let Some(number) = number else { return Self::default() };
+        Self(format!("{number:0width$.4}", width = DIGITS + 5))
     }
 }
 

@@ -28,38 +28,23 @@ pub(super) async fn run_form_action(
     current_page: &PermissionsPage,
     submitted: &SubmittedFields,
 ) -> ApiResult<()> {
-    check_repeated(
-        view,
-        submitted.field_value("password"),
-        submitted.all_values("repeated").next(),
-    )
-    .at_field("repeated")?;
+    let repeated = submitted.all_values("repeated").next();
+    check_repeated(view, submitted.field_value("password"), repeated).at_field("repeated")?;
     let id = submitted.field_value("id").to_owned();
     match current_page {
         _ if NEEDS_CONFIRMATION.contains(&action) => {
             let try_for = submitted.non_empty_value("try").map(|_| Span::seconds(TRY_SECONDS));
             run_remove_action(view, action, id, try_for).await
         }
-        PermissionsPage::User(user) => {
-            match run_user_action(view, action, user, id.clone(), submitted).await {
-                Some(done) => done,
-                None => run_add_action(view, action, submitted).await,
-            }
-        }
-        PermissionsPage::Group(group) => {
-            match run_group_action(view, action, group, id.clone(), submitted).await {
-                Some(done) => done,
-                None => run_add_action(view, action, submitted).await,
-            }
-        }
+        PermissionsPage::User(user) => run_user_action(view, action, user, id, submitted).await,
+        PermissionsPage::Group(group) => run_group_action(view, action, group, id, submitted).await,
         PermissionsPage::Role(role) if action == "set-role" => {
             let name = submitted.changed_value("name");
             let comment = submitted.changed_value("comment");
             let role = role.clone();
             let rights = submitted.all_values_owned("rights");
-            let rights = (rights.join(" ")
-                != submitted.field_value(&original_field_name("rights")))
-            .then_some(rights);
+            let original_rights = submitted.field_value(&original_field_name("rights"));
+            let rights = (rights.join(" ") != original_rights).then_some(rights);
             view.call(SetRole { role, name, comment, rights }).await.map(drop)
         }
         _ => run_add_action(view, action, submitted).await,
@@ -102,8 +87,7 @@ async fn run_add_action(view: &View, action: &str, submitted: &SubmittedFields) 
             view.call(request).await.map(drop)
         }
         "user" => {
-            let password =
-                Some(submitted.field_value("password").to_owned()).filter(|text| !text.is_empty());
+            let password = submitted.password("password");
             let groups = submitted.all_values_owned("groups");
             let request = AddUser { name, password, groups, ..AddUser::default() };
             view.call(request).await.map(drop)
@@ -117,15 +101,14 @@ async fn run_add_action(view: &View, action: &str, submitted: &SubmittedFields) 
     }
 }
 
-/// Runs an action submitted from a user's page. `id` names a group or a session. Returns `None` if
-/// the action is not specific to that page.
+/// Runs an action submitted from a user's page. `id` names a group or a session.
 async fn run_user_action(
     view: &View,
     action: &str,
     user: &str,
     id: String,
     submitted: &SubmittedFields,
-) -> Option<ApiResult<()>> {
+) -> ApiResult<()> {
     let user = user.to_owned();
     let update = match action {
         "disable" => SetUser { enabled: Some(false), ..SetUser::default() },
@@ -136,43 +119,38 @@ async fn run_user_action(
             name: submitted.changed_value("name"),
             comment: submitted.changed_value("comment"),
             mail: submitted.changed_value("mail"),
-            expires: match submitted.parse_duration_field("expires") {
-                Ok(span) => span,
-                Err(error) => return Some(Err(error)),
-            },
+            expires: submitted.parse_duration_field("expires")?,
             ..SetUser::default()
         },
         "password" => {
-            let current =
-                Some(submitted.field_value("current").to_owned()).filter(|text| !text.is_empty());
+            let current = submitted.password("current");
             let password = submitted.field_value("password").to_owned();
             let revoke_tokens = submitted.non_empty_value("revoke_tokens").is_some();
             let request = SetPassword { user, password, current, revoke_tokens };
-            return Some(view.call(request).await.map(drop));
+            return view.call(request).await.map(drop);
         }
-        "sign-out" => return Some(view.call(SignOut { user }).await.map(drop)),
+        "sign-out" => return view.call(SignOut { user }).await.map(drop),
         "end-session" => {
-            return Some(view.call(EndSession { id, user: Some(user) }).await.map(drop));
+            return view.call(EndSession { id, user: Some(user) }).await.map(drop);
         }
-        _ => return None,
+        _ => return run_add_action(view, action, submitted).await,
     };
-    Some(view.call(SetUser { user, ..update }).await.map(drop))
+    view.call(SetUser { user, ..update }).await.map(drop)
 }
 
-/// Runs an action submitted from a group's page. `id` names a user or a group. Returns `None` if
-/// the action is not specific to that page.
+/// Runs an action submitted from a group's page. `id` names a user or a group.
 async fn run_group_action(
     view: &View,
     action: &str,
     group: &str,
     id: String,
     submitted: &SubmittedFields,
-) -> Option<ApiResult<()>> {
+) -> ApiResult<()> {
     let (join, quit) = match action {
         "join" | "nest" => (vec![group.to_owned()], Vec::new()),
         _ => (Vec::new(), vec![group.to_owned()]),
     };
-    Some(match action {
+    match action {
         "join" | "quit" => {
             view.call(SetUser { user: id, join, quit, ..SetUser::default() }).await.map(drop)
         }
@@ -185,8 +163,8 @@ async fn run_group_action(
             let group = group.to_owned();
             view.call(SetGroup { group, name, comment, ..SetGroup::default() }).await.map(drop)
         }
-        _ => return None,
-    })
+        _ => run_add_action(view, action, submitted).await,
+    }
 }
 
 fn unknown_form_error(action: &str) -> ApiError {

@@ -29,39 +29,39 @@ pub(super) fn normalize_path(input: &str) -> String {
 /// Renders the form, and the result if a check was requested.
 pub(super) async fn render_permission_check_panel(
     view: &View,
-    check_query: &PermissionCheckQuery,
+    query: &PermissionCheckQuery,
 ) -> Markup {
     let labels = &view.messages().permissions;
-    let typed = check_query.user.trim();
+    let typed = query.user.trim();
     let user = typed.strip_prefix("user:").unwrap_or(typed).to_owned();
     let verdict = match user.is_empty() {
         true => None,
         false => {
             let user = user.clone();
-            let right = check_query.right.trim().to_owned();
-            Some(view.call(CanUser { user, right, path: normalize_path(&check_query.path) }).await)
+            let right = query.right.trim().to_owned();
+            Some(view.call(CanUser { user, right, path: normalize_path(&query.path) }).await)
         }
     };
     let policy = view.agent.sign_in().rights().policy();
-    let caller = view.request_context.who.as_ref().ok();
+    let caller = view.caller();
     let impersonable = caller.and_then(|caller| resolve_user_id(&policy, caller, &user));
-    let ask = |name: &str, label: &str, value: &str, example: &str, list: &str| {
-        html! {
-            label.field {
-                span.label { (label) }
-                input.mono name=(name) value=(value) placeholder=(example) required list=(list)
-                    spellcheck="false" autocomplete="off";
-            }
-        }
-    };
+    let inputs = [
+        ("user", labels.who, &query.user, "ada", USERS),
+        ("right", labels.does, &query.right, "settings.modify", RIGHTS),
+        ("path", labels.to_what, &query.path, "/settings/storage", PATHS),
+    ];
     html! {
         section.panel {
             header { h2 { (labels.can) } }
             div.body {
                 form.tools.ask {
-                    (ask("user", labels.who, &check_query.user, "ada", USERS))
-                    (ask("right", labels.does, &check_query.right, "settings.modify", RIGHTS))
-                    (ask("path", labels.to_what, &check_query.path, "/settings/storage", PATHS))
+                    @for (name, label, value, example, list) in inputs {
+                        label.field {
+                            span.label { (label) }
+                            input.mono name=(name) value=(value) placeholder=(example) required list=(list)
+                                spellcheck="false" autocomplete="off";
+                        }
+                    }
                     button.btn { (labels.ask) }
                 }
                 @if let Some(verdict) = &verdict { (render_verdict(view, verdict)) }

@@ -1,7 +1,6 @@
 //! The `<datalist>` suggestions for free-text fields, and the picker of paths.
 
 use std::collections::BTreeSet;
-
 use std::iter::once;
 
 use maud::{Markup, html};
@@ -72,10 +71,8 @@ pub(super) async fn render_path_suggestions(view: &View) -> Markup {
     let fixed = ["/", "/settings", "/nodes", "/pools", "/access", "/access/users", "/certs"];
     let nodes =
         view.current_members().take(MEMBERS_MAX).map(|member| format!("/nodes/{}", member.name));
-    let sections = visible_settings_sections(view)
-        .await
-        .into_iter()
-        .map(|section| format!("/settings/{section}"));
+    let sections = visible_settings_sections(view).await.into_iter();
+    let sections = sections.map(|section| format!("/settings/{section}"));
     render_datalist(PATHS, fixed.map(str::to_owned).into_iter().chain(sections).chain(nodes))
 }
 
@@ -90,11 +87,9 @@ pub(super) async fn render_path_picker(view: &View, input: &str) -> Markup {
         guests.map(|guest| format!("/nodes/{}/guests/{}/{}", guest.node, guest.engine, guest.key));
     let certs = view.visible_items(ListCerts {}).await.into_iter().map(|cert| cert.name);
     let pools = view.visible_items(ListPools {}).await.into_iter().map(|pool| pool.name);
+    let nodes = view.current_members().map(|member| member.name.clone());
     let groups = [
-        (
-            shell.nodes,
-            subtree_paths("/nodes", view.current_members().map(|member| member.name.clone())),
-        ),
+        (shell.nodes, subtree_paths("/nodes", nodes)),
         (view.messages().guests.guests, guests.collect()),
         (view.messages().pools.pools, subtree_paths("/pools", pools)),
         (shell.storage, section_paths(view, "storage").await),
@@ -116,8 +111,7 @@ pub(super) async fn render_path_picker(view: &View, input: &str) -> Markup {
 
 /// Returns the permission paths of a section and of its documents.
 async fn section_paths(view: &View, section: &str) -> Vec<String> {
-    let request = ListDocuments { prefix: format!("{section}/"), ..ListDocuments::default() };
-    let documents = view.visible_items(request).await;
+    let documents = view.visible_documents(&format!("{section}/")).await;
     let paths = documents.iter().map(|document| format!("/settings/{}", document.path));
     once(format!("/settings/{section}")).chain(paths).collect()
 }

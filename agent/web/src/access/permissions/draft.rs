@@ -28,6 +28,11 @@ impl SubmittedFields {
         non_empty(self.field_value(name))
     }
 
+    /// Returns a password as it was typed, or `None` if it is empty.
+    pub(super) fn password(&self, name: &str) -> Option<String> {
+        Some(self.field_value(name).to_owned()).filter(|text| !text.is_empty())
+    }
+
     /// Returns all values of a multi-value field.
     pub(super) fn all_values(&self, name: &str) -> impl Iterator<Item = &str> {
         self.0.iter().filter(move |field| field.0 == name).map(|field| field.1.as_str())
@@ -47,10 +52,8 @@ impl SubmittedFields {
 
     /// Parses a field as a duration. Returns `None` if it is empty.
     pub(super) fn parse_duration_field(&self, name: &str) -> ApiResult<Option<Span>> {
-        self.non_empty_value(name)
-            .map(|text| text.parse::<Span>())
-            .transpose()
-            .map_err(|error| bad_request(error).at(name))
+        let Some(text) = self.non_empty_value(name) else { return Ok(None) };
+        text.parse::<Span>().map(Some).map_err(|error| bad_request(error).at(name))
     }
 
     /// Returns the page that the form was submitted from.
@@ -70,26 +73,18 @@ pub(super) struct RejectedForm {
     pub(super) form_name: String,
     pub(super) submitted: SubmittedFields,
     pub(super) error: ApiError,
-    /// The field of the request that the error is about.
-    field: Option<String>,
     /// Whether a form on the page has already rendered the error.
     is_shown: AtomicBool,
 }
 
 impl RejectedForm {
-    pub(super) fn new(form_name: String, submitted: SubmittedFields, rejection: ApiError) -> Self {
-        Self {
-            form_name,
-            submitted,
-            field: rejection.field.clone(),
-            error: rejection,
-            is_shown: AtomicBool::new(false),
-        }
+    pub(super) fn new(form_name: String, submitted: SubmittedFields, error: ApiError) -> Self {
+        Self { form_name, submitted, error, is_shown: AtomicBool::new(false) }
     }
 
     /// Returns the error with the input that it is about.
     fn field_error(&self) -> FieldError<'_> {
-        let input = match self.field.as_deref() {
+        let input = match self.error.field.as_deref() {
             Some("scopes") => "scope",
             Some(field) => field,
             None => return FieldError::general(&self.error),
@@ -102,34 +97,19 @@ impl RejectedForm {
     }
 }
 
-/// Options of a single-line text input.
-#[derive(Clone, Copy, Default)]
-pub(super) struct TextInput<'a> {
-    /// The initial value.
-    pub(super) initial_value: &'a str,
-    /// The placeholder.
-    pub(super) example: &'a str,
-    pub(super) help: &'a str,
-    pub(super) is_required: bool,
-    /// The id of the `datalist` with suggestions.
-    pub(super) list: Option<&'a str>,
+/// What the forms of one page share.
+#[derive(Clone, Copy)]
+pub(super) struct PageForms<'a> {
+    /// The page to which they return.
+    pub(super) page: &'a PermissionsPage,
+    pub(super) rejected: Option<&'a RejectedForm>,
 }
 
-impl<'a> TextInput<'a> {
-    pub(super) fn with_value(initial_value: &'a str) -> Self {
-        Self { initial_value, ..Self::default() }
-    }
-
-    pub(super) fn with_example(example: &'a str) -> Self {
-        Self { example, ..Self::default() }
-    }
-
-    pub(super) fn help(self, help: &'a str) -> Self {
-        Self { help, ..self }
-    }
-
-    pub(super) fn required(self) -> Self {
-        Self { is_required: true, ..self }
+impl<'a> PageForms<'a> {
+    /// Returns the renderer of the form with this name.
+    pub(super) fn form(self, view: &'a View, form_name: &'a str) -> FormRenderer<'a> {
+        let rejected = self.rejected.filter(|rejected| rejected.form_name == form_name);
+        FormRenderer { view, form_name, return_page: self.page, rejected }
     }
 }
 
@@ -142,38 +122,24 @@ pub(super) struct FormRenderer<'a> {
 }
 
 impl<'a> FormRenderer<'a> {
-    pub(super) fn new(
-        view: &'a View,
-        form_name: &'a str,
-        return_page: &'a PermissionsPage,
-        rejected: Option<&'a RejectedForm>,
-    ) -> Self {
-        Self {
-            view,
-            form_name,
-            return_page,
-            rejected: rejected.filter(|rejected| rejected.form_name == form_name),
-        }
-    }
-
     /// Returns the value to show in a field: the submitted one if the form was rejected, otherwise
     /// `initial`.
-    pub(super) fn value_to_show(&self, name: &str, initial: &'a str) -> &'a str {
+    fn value_to_show(&self, name: &str, initial: &'a str) -> &'a str {
         self.rejected.map_or(initial, |rejected| rejected.submitted.field_value(name))
     }
 
     /// Returns whether the option `value` was selected in the rejected submission. Returns
     /// `initial` if the form has not been submitted.
     pub(super) fn is_selected(&self, name: &str, value: &str, initial: bool) -> bool {
-        self.rejected
-            .map_or(initial, |rejected| rejected.submitted.all_values(name).any(|one| one == value))
+        let Some(rejected) = self.rejected else { return initial };
+        rejected.submitted.all_values(name).any(|selected| selected == value)
     }
 
     /// Returns the error of this form, and marks it as shown.
     fn error(&self) -> Option<FieldError<'a>> {
-        self.rejected
-            .inspect(|rejected| rejected.is_shown.store(true, Ordering::Relaxed))
-            .map(RejectedForm::field_error)
+        let rejected = self.rejected?;
+        rejected.is_shown.store(true, Ordering::Relaxed);
+        Some(rejected.field_error())
     }
 
     /// Returns the HTML id of a field, for its label.
@@ -181,27 +147,29 @@ impl<'a> FormRenderer<'a> {
         format!("{}-{name}", self.form_name)
     }
 
-    pub(super) fn render_text_input(
-        &self,
-        name: &str,
-        label: &str,
-        options: &TextInput<'a>,
-    ) -> Markup {
-        let id = self.field_id(name);
-        let TextInput { example, help, is_required, list, initial_value } = *options;
-        let input = Input {
-            id: &id,
-            example,
-            help,
-            is_required,
-            list,
-            ..Input::new(name, label, self.value_to_show(name, initial_value))
-        };
+    /// Renders a text input. Its value is the initial one, which a rejected submission replaces.
+    pub(super) fn render_input(&self, input: Input<'_>) -> Markup {
+        let id = self.field_id(input.name);
+        let refilled =
+            Input { id: &id, value: self.value_to_show(input.name, input.value), ..input };
         html! {
-            @if !initial_value.is_empty() {
-                input type="hidden" name=(original_field_name(name)) value=(self.value_to_show(&original_field_name(name), initial_value));
-            }
-            (input.render(self.view, self.error().as_ref()))
+            @if !input.value.is_empty() { (self.render_original(input.name, input.value)) }
+            (refilled.render(self.view, self.error().as_ref()))
+        }
+    }
+
+    /// Renders the hidden input that later shows whether the user has edited the field `name`.
+    pub(super) fn render_original(&self, name: &str, initial: &str) -> Markup {
+        let name = original_field_name(name);
+        html! { input type="hidden" name=(name) value=(self.value_to_show(&name, initial)); }
+    }
+
+    /// Renders the inputs for the name and the comment of a user, group, role or pool.
+    pub(super) fn render_name_and_comment(&self, name: &str, comment: Option<&str>) -> Markup {
+        let labels = &self.view.messages().permissions;
+        html! {
+            (self.render_input(Input::new("name", labels.name, name).required()))
+            (self.render_input(Input::new("comment", labels.comment, comment.unwrap_or_default())))
         }
     }
 
@@ -241,7 +209,7 @@ impl<'a> FormRenderer<'a> {
         render_field(&id, label, "", &select)
     }
 
-    /// Renders checkboxes for (value, label) pairs. `is_enabled` selects those that are initially
+    /// Renders checkboxes for (value, label) pairs. `is_on` selects those that are initially
     /// checked.
     pub(super) fn render_checkboxes<'b>(
         &self,

@@ -8,42 +8,32 @@ use peerage_api::access::{Grant, ListGrants, ListRoles};
 
 use super::choices::{PATHS, list_grantees};
 use super::confirm::AccessConfirmation;
-use super::draft::{FormRenderer, RejectedForm, TextInput};
+use super::draft::PageForms;
 use super::return_to::PermissionsPage;
 use super::roles::describe_role;
 use crate::page::render_checkbox;
 use crate::view::View;
+use crate::widgets::input::Input;
 use crate::widgets::table::{Column, SortKey};
 
 /// Renders the panel for these grants. On the page of a user or group, the form grants to that user
-/// or group.
+/// or group. `path` is the object that the page is about, or empty.
 pub(super) async fn render_grants_panel(
     view: &View,
-    current_page: &PermissionsPage,
+    forms: PageForms<'_>,
     grants: &[Grant],
-    rejected: Option<&RejectedForm>,
-) -> Markup {
-    render_grants_on(view, current_page, grants, rejected, "").await
-}
-
-/// Renders the panel, with `path` as the default for a new permission.
-pub(super) async fn render_grants_on(
-    view: &View,
-    current_page: &PermissionsPage,
-    grants: &[Grant],
-    rejected: Option<&RejectedForm>,
     path: &str,
 ) -> Markup {
     let labels = &view.messages().permissions;
-    let may_not = view.render_denied_notice(Privilege::AccessModify.on(Resource::Anywhere));
+    let denial = view.render_denied_notice(Privilege::AccessModify.on(Resource::Anywhere));
     html! {
         section.panel {
             header { h2 { (labels.grants_panel) } span.soft { (labels.add_up) } }
             @if grants.is_empty() { div.body { p.soft { (labels.no_grants) } } }
-            @else { (render_grants_table(view, current_page, grants, path).await) div.body { p.small.soft { (labels.apart) } } }
-            @match may_not {
+            @else { (render_grants_table(view, forms.page, grants, path).await) div.body { p.small.soft { (labels.apart) } } }
+            @match denial {
                 Some(why) => { div.foot { (why) } }
-                None => (render_add_grant_form(view, current_page, rejected, path).await),
+                None => (render_add_grant_form(view, forms, path).await),
             }
         }
     }
@@ -57,10 +47,9 @@ async fn render_grants_table(
     grants: &[Grant],
     path: &str,
 ) -> Markup {
-    let checked = view.visible_items(ListGrants {}).await.into_iter();
-    let warnings = BTreeMap::from_iter(
-        checked.filter_map(|checked| Some((checked.grant.id, checked.warning?))),
-    );
+    let listed = view.visible_items(ListGrants {}).await.into_iter();
+    let warnings =
+        BTreeMap::from_iter(listed.filter_map(|listed| Some((listed.grant.id, listed.warning?))));
     let labels = &view.messages().permissions;
     let mut grants = Vec::from_iter(grants);
     view.sort_rows(&mut grants, |grant, column| {
@@ -72,102 +61,108 @@ async fn render_grants_table(
             _ => return None,
         }))
     });
+    let columns = [
+        Column::new("to", labels.to),
+        Column::new("role", labels.role),
+        Column::new("path", labels.on),
+        Column::new("until", labels.until),
+        Column::new("", labels.because),
+        Column::actions(view),
+    ];
     html! {
         table.cards.rows {
-            thead {
-                tr {
-                    (view.render_headings(&[Column::new("to", labels.to), Column::new("role", labels.role), Column::new("path", labels.on), Column::new("until", labels.until), Column::new("", labels.because), Column::actions(view)]))
+            thead { tr { (view.render_headings(&columns)) } }
+            tbody { @for grant in grants { (render_grant_row(view, current_page, grant, warnings.get(&grant.id), path)) } }
+        }
+    }
+}
+
+fn render_grant_row(
+    view: &View,
+    current_page: &PermissionsPage,
+    grant: &Grant,
+    warning: Option<&String>,
+    path: &str,
+) -> Markup {
+    let labels = &view.messages().permissions;
+    html! {
+        tr data-key=(grant.id) {
+            td.lead-c data-th=(labels.to) {
+                b { (grant.to) }
+                @match grant.to.as_str() {
+                    "local:root" => { span.sub2 { (labels.all_roots) } }
+                    "local:group" => { span.sub2 { (labels.all_groups) } }
+                    "local:others" => { span.sub2 { (labels.all_others) } }
+                    _ => {}
                 }
             }
-            tbody {
-                @for grant in grants {
-                    tr data-key=(grant.id) {
-                        td.lead-c data-th=(labels.to) {
-                            b { (grant.to) }
-                            @match grant.to.as_str() {
-                                "local:root" => { span.sub2 { (labels.all_roots) } }
-                                "local:group" => { span.sub2 { (labels.all_groups) } }
-                                "local:others" => { span.sub2 { (labels.all_others) } }
-                                _ => {}
-                            }
-                        }
-                        td data-th=(labels.role) {
-                            @if grant.forbid { span.s.refuses { (labels.forbidden) " " (grant.role) } }
-                            @else { (grant.role) }
-                        }
-                        td data-th=(labels.on) {
-                            code { (grant.path) } @if grant.propagate { " " span.soft { (labels.and_below) } }
-                            @if let Some(warning) = warnings.get(&grant.id) {
-                                @let label = if grant.path.starts_with(POOLS_PATH) { view.messages().pools.warning } else { labels.unmatched };
-                                span.sub2 { span.s.paused { (label) } " " (view.render_phrase(warning)) }
-                            }
-                        }
-                        td data-th=(labels.until) {
-                            @if let Some(until) = &grant.rests_until {
-                                span.s.paused { (labels.rests) " " (view.render_relative_time(until)) }
-                            } @else { @match &grant.until {
-                                _ if grant.expired => span.s.expired { (labels.ended) },
-                                Some(until) => (view.render_relative_time(until)),
-                                None => span.soft { (labels.no_end) },
-                            } }
-                        }
-                        td data-th=(labels.because) {
-                            @let reason = grant.reason.as_deref().unwrap_or_default();
-                            @if grant.id.starts_with("default:") { (view.render_phrase(reason)) } @else { (reason) }
-                            @if let Some(by) = &grant.by { span.sub2 { ((labels.granted_by)(&view.translate(by))) } }
-                        }
-                        td.num {
-                            @if !path.is_empty() && grant.path != path {
-                                span.soft { (labels.inherited) }
-                            } @else if view.is_allowed(Privilege::AccessModify.on(Resource::Grant(&grant.id))) {
-                                (current_page.render_confirmation_link("end", &grant.id, view.messages().lists.remove))
-                            }
-                        }
-                    }
+            td data-th=(labels.role) {
+                @if grant.forbid { span.s.refuses { (labels.forbidden) " " (grant.role) } }
+                @else { (grant.role) }
+            }
+            td data-th=(labels.on) {
+                code { (grant.path) } @if grant.propagate { " " span.soft { (labels.and_below) } }
+                @if let Some(warning) = warning {
+                    @let label = if grant.path.starts_with(POOLS_PATH) { view.messages().pools.warning } else { labels.unmatched };
+                    span.sub2 { span.s.paused { (label) } " " (view.render_phrase(warning)) }
+                }
+            }
+            td data-th=(labels.until) {
+                @if let Some(until) = &grant.rests_until {
+                    span.s.paused { (labels.rests) " " (view.render_relative_time(until)) }
+                } @else { @match &grant.until {
+                    _ if grant.expired => span.s.expired { (labels.ended) },
+                    Some(until) => (view.render_relative_time(until)),
+                    None => span.soft { (labels.no_end) },
+                } }
+            }
+            td data-th=(labels.because) {
+                @let reason = grant.reason.as_deref().unwrap_or_default();
+                @if grant.id.starts_with("default:") { (view.render_phrase(reason)) } @else { (reason) }
+                @if let Some(by) = &grant.by { span.sub2 { ((labels.granted_by)(&view.translate(by))) } }
+            }
+            td.num {
+                @if !path.is_empty() && grant.path != path {
+                    span.soft { (labels.inherited) }
+                } @else if view.is_allowed(Privilege::AccessModify.on(Resource::Grant(&grant.id))) {
+                    (current_page.render_confirmation_link("end", &grant.id, view.messages().lists.remove))
                 }
             }
         }
     }
 }
 
-async fn render_add_grant_form(
-    view: &View,
-    current_page: &PermissionsPage,
-    rejected: Option<&RejectedForm>,
-    path: &str,
-) -> Markup {
+async fn render_add_grant_form(view: &View, forms: PageForms<'_>, path: &str) -> Markup {
     let labels = &view.messages().permissions;
-    let draft = FormRenderer::new(view, "grant", current_page, rejected);
-    let roles = Vec::from_iter(view.visible_items(ListRoles {}).await.into_iter().map(|role| {
-        let description = Some(describe_role(view, &role)).filter(|text| !text.is_empty());
-        (role.id, description.map_or(role.name.clone(), |text| format!("{} – {text}", role.name)))
-    }));
+    let form = forms.form(view, "grant");
+    let mut roles = Vec::new();
+    for role in view.visible_items(ListRoles {}).await {
+        let label = match describe_role(view, &role).as_str() {
+            "" => role.name,
+            text => format!("{} – {text}", role.name),
+        };
+        roles.push((role.id, label));
+    }
     let grantees = list_grantees(view).await;
-    let path = TextInput {
-        initial_value: path,
-        help: labels.path_help,
-        list: Some(PATHS),
-        is_required: true,
-        ..TextInput::default()
-    };
-    let required =
-        |example, help| TextInput { example, help, is_required: true, ..TextInput::default() };
+    let to = Input::new("to", labels.to, "").placeholder("user:ada").help(labels.to_help);
+    let path = Input { list: Some(PATHS), ..Input::new("path", labels.on, path) };
+    let path = path.help(labels.path_help).required();
     // A user who manages the permissions of one path may be unable to list users and roles.
     let can_list = view.is_allowed(Privilege::AccessAudit.on(Resource::Access));
     let fields = html! {
-        @match current_page {
-            PermissionsPage::User(_) | PermissionsPage::Group(_) => { input type="hidden" name="to" value=(current_page.to_form_value()); }
-            _ if can_list => (draft.render_select("to", labels.to, labels.choose, grantees.iter().map(|(value, label)| (&**value, &**label)))),
-            _ => (draft.render_text_input("to", labels.to, &required("user:ada", labels.to_help))),
+        @match forms.page {
+            PermissionsPage::User(_) | PermissionsPage::Group(_) => { input type="hidden" name="to" value=(forms.page.to_form_value()); }
+            _ if can_list => (form.render_select("to", labels.to, labels.choose, grantees.iter().map(|(value, label)| (&**value, &**label)))),
+            _ => (form.render_input(to.required())),
         }
-        @if roles.is_empty() { (draft.render_text_input("role", labels.role, &required("Auditor", ""))) }
-        @else { (draft.render_select("role", labels.role, labels.choose, roles.iter().map(|(id, label)| (&**id, &**label)))) }
-        div.path-field { (draft.render_text_input("path", labels.on, &path)) (super::choices::render_path_picker(view, &draft.field_id("path")).await) }
-        (draft.render_text_input("until", labels.until, &TextInput::default().help(labels.until_help)))
-        (draft.render_text_input("reason", labels.because, &TextInput::default()))
-        div.field { (render_checkbox("forbid", labels.forbid, labels.forbid_help, draft.is_selected("forbid", "true", false))) }
+        @if roles.is_empty() { (form.render_input(Input::new("role", labels.role, "").placeholder("Auditor").required())) }
+        @else { (form.render_select("role", labels.role, labels.choose, roles.iter().map(|(id, label)| (&**id, &**label)))) }
+        div.path-field { (form.render_input(path)) (super::choices::render_path_picker(view, &form.field_id("path")).await) }
+        (form.render_input(Input::new("until", labels.until, "").help(labels.until_help)))
+        (form.render_input(Input::new("reason", labels.because, "")))
+        div.field { (render_checkbox("forbid", labels.forbid, labels.forbid_help, form.is_selected("forbid", "true", false))) }
     };
-    draft.render_collapsible_form(labels.grant, &fields, labels.grant_it)
+    form.render_collapsible_form(labels.grant, &fields, labels.grant_it)
 }
 
 /// Builds the confirmation for removing a grant: who loses which role on which path.
@@ -187,7 +182,7 @@ pub(super) fn build_removal_confirmation(view: &View, grant: &Grant) -> AccessCo
         (_, "others") => labels.all_others.to_owned(),
         _ => grant.to.clone(),
     };
-    let means = html! {
+    let explanation = html! {
         dl.kv {
             dt { (labels.who) }
             dd {
@@ -207,5 +202,5 @@ pub(super) fn build_removal_confirmation(view: &View, grant: &Grant) -> AccessCo
     // Offer a temporary (trial) removal only for explicit grants. The API does not support it for
     // built-in default grants.
     let trial = (!grant.id.starts_with("default:")).then_some(labels.end_trial);
-    AccessConfirmation { title, explanation: means, button, trial }
+    AccessConfirmation { title, explanation, button, trial }
 }

@@ -4,14 +4,13 @@ use axum::response::Response;
 use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
 use peerage_api::access::{Group, ListGroups, User};
-use peerage_api::{ApiError, ErrorCode};
 
-use super::confirm::{AccessConfirmation, render_breadcrumbs};
-use super::draft::{FormRenderer, RejectedForm, TextInput, render_unshown_error};
+use super::confirm::{AccessConfirmation, render_item_page};
+use super::draft::{PageForms, RejectedForm};
 use super::return_to::PermissionsPage;
 use super::{choices, grants};
-use crate::page::with_error_status;
 use crate::view::View;
+use crate::widgets::input::Input;
 use crate::widgets::table::{Column, SortKey};
 
 /// Returns whether the user may change groups. This needs the privilege on `/`, because group
@@ -21,29 +20,30 @@ fn can_modify_groups(view: &View) -> bool {
 }
 
 /// Renders the panel that lists all groups.
-pub(super) fn render_groups_panel(
-    view: &View,
-    groups: &[Group],
-    rejected: Option<&RejectedForm>,
-) -> Markup {
+pub(super) fn render_groups_panel(view: &View, forms: PageForms<'_>, groups: &[Group]) -> Markup {
     let labels = &view.messages().permissions;
-    let draft = FormRenderer::new(view, "group", &PermissionsPage::All, rejected);
-    let name = TextInput::with_example("operators").required();
+    let form = forms.form(view, "group");
     let fields = html! {
-        (draft.render_text_input("name", labels.name, &name))
-        (draft.render_text_input("comment", labels.comment, &TextInput::default()))
+        (form.render_input(Input::new("name", labels.name, "").placeholder("operators").required()))
+        (form.render_input(Input::new("comment", labels.comment, "")))
     };
     let mut groups = Vec::from_iter(groups);
     view.sort_rows(&mut groups, |group, column| {
         (column == "group").then(|| SortKey::text(&group.name))
     });
+    let columns = [
+        Column::new("group", labels.name),
+        Column::new("", labels.users_panel),
+        Column::new("", labels.comment),
+        Column::actions(view),
+    ];
     html! {
         section.panel #groups {
             header { h2 { (labels.groups) } }
             @if groups.is_empty() { div.body { p.soft { (labels.no_groups) } } }
             @else {
                 table.cards {
-                    thead { tr { (view.render_headings(&[Column::new("group", labels.name), Column::new("", labels.users_panel), Column::new("", labels.comment), Column::actions(view)])) } }
+                    thead { tr { (view.render_headings(&columns)) } }
                     tbody {
                         @for group in groups {
                             tr data-key=(group.id) {
@@ -58,7 +58,7 @@ pub(super) fn render_groups_panel(
                     }
                 }
             }
-            @if can_modify_groups(view) { (draft.render_collapsible_form(labels.add_group, &fields, labels.add_it)) }
+            @if can_modify_groups(view) { (form.render_collapsible_form(labels.add_group, &fields, labels.add_it)) }
         }
     }
 }
@@ -71,58 +71,43 @@ pub(super) async fn render_group_page(
 ) -> Response {
     let groups = view.visible_items(ListGroups {}).await;
     let Some(group) = groups.iter().find(|group| group.id == id || group.name == id) else {
-        return view
-            .render_error_page(&ApiError::new(ErrorCode::NotFound, "there is no such group"));
+        return view.render_not_found("there is no such group");
     };
     let labels = &view.messages().permissions;
     let current_page = PermissionsPage::Group(group.id.clone());
+    let forms = PageForms { page: &current_page, rejected };
     let users = view.visible_users().await;
-    let mut granted = view.visible_grants().await;
-    granted.retain(|grant| grant.to.strip_prefix("group:") == Some(&group.name));
-    let draft = FormRenderer::new(view, "set-group", &current_page, rejected);
-    let fields = html! {
-        (draft.render_text_input("name", labels.name, &TextInput::with_value(&group.name).required()))
-        (draft.render_text_input("comment", labels.comment, &TextInput::with_value(group.comment.as_deref().unwrap_or_default())))
-    };
+    let mut grants = view.visible_grants().await;
+    grants.retain(|grant| grant.to.strip_prefix("group:") == Some(&group.name));
+    let form = forms.form(view, "set-group");
+    let fields = form.render_name_and_comment(&group.name, group.comment.as_deref());
     let panels = html! {
-        (render_members_panel(view, &current_page, group, &users, rejected))
-        (render_nested_groups_panel(view, &current_page, group, &groups, rejected))
-        (grants::render_grants_panel(view, &current_page, &granted, rejected).await)
+        (render_members_panel(view, forms, group, &users))
+        (render_nested_groups_panel(view, forms, group, &groups))
+        (grants::render_grants_panel(view, forms, &grants, "").await)
         @if can_modify_groups(view) {
-            section.panel { (draft.render_collapsible_form(labels.set_details, &fields, labels.save)) }
+            section.panel { (form.render_collapsible_form(labels.set_details, &fields, labels.save)) }
         }
         (choices::render_path_suggestions(view).await)
     };
-    let content = html! {
-        (render_breadcrumbs(view))
-        header.head {
-            div {
-                h1 { (group.name) }
-                ul.facts {
-                    li { ((labels.users)(group.users.len())) }
-                    @if let Some(comment) = &group.comment { li { (comment) } }
-                }
-            }
-            @if can_modify_groups(view) {
-                div.acts { (current_page.render_confirmation_link("remove-group", &group.id, labels.remove)) }
-            }
-        }
-        div.stack { (render_unshown_error(view, rejected)) (panels) }
+    let facts = html! {
+        li { ((labels.users)(group.users.len())) }
+        @if let Some(comment) = &group.comment { li { (comment) } }
     };
-    let error = rejected.map(|rejected| &rejected.error);
-    with_error_status(error, view.page_with_sidebar(&group.name, "permissions", None, &content))
+    let remove = current_page.render_confirmation_link("remove-group", &group.id, labels.remove);
+    let buttons = can_modify_groups(view).then_some(remove);
+    render_item_page(view, &group.name, &facts, buttons, &panels, rejected)
 }
 
 fn render_members_panel(
     view: &View,
-    current_page: &PermissionsPage,
+    forms: PageForms<'_>,
     group: &Group,
     users: &[User],
-    rejected: Option<&RejectedForm>,
 ) -> Markup {
     let labels = &view.messages().permissions;
-    let may = can_modify_groups(view);
-    let draft = FormRenderer::new(view, "join", current_page, rejected);
+    let may_modify = can_modify_groups(view);
+    let form = forms.form(view, "join");
     let inside = users.iter().filter(|user| group.users.contains(&user.name));
     let outside = users.iter().filter(|user| !user.groups.contains(&group.name));
     let mut outside = outside.map(|user| (user.id.as_str(), user.name.as_str())).peekable();
@@ -139,15 +124,15 @@ fn render_members_panel(
                                 td.lead-c { a href=(PermissionsPage::User(user.id.clone()).path()) { b { (user.name) } } }
                                 td { @if !is_direct { span.soft { (labels.through_group) } } }
                                 td.num {
-                                    @if may && is_direct { (current_page.render_action_button("quit", &user.id, labels.take_out)) }
+                                    @if may_modify && is_direct { (forms.page.render_action_button("quit", &user.id, labels.take_out)) }
                                 }
                             }
                         }
                     }
                 }
             }
-            @if may && outside.peek().is_some() {
-                (draft.render_collapsible_form(labels.put_user, &draft.render_select("id", labels.user, labels.choose, outside), labels.add_it))
+            @if may_modify && outside.peek().is_some() {
+                (form.render_collapsible_form(labels.put_user, &form.render_select("id", labels.user, labels.choose, outside), labels.add_it))
             }
         }
     }
@@ -156,19 +141,18 @@ fn render_members_panel(
 /// Renders the nested groups, whose users also belong to this group.
 fn render_nested_groups_panel(
     view: &View,
-    current_page: &PermissionsPage,
+    forms: PageForms<'_>,
     group: &Group,
     groups: &[Group],
-    rejected: Option<&RejectedForm>,
 ) -> Markup {
     let labels = &view.messages().permissions;
-    let may = can_modify_groups(view);
-    let draft = FormRenderer::new(view, "nest", current_page, rejected);
+    let may_modify = can_modify_groups(view);
+    let form = forms.form(view, "nest");
     let others = groups.iter().filter(|other| other.id != group.id);
     let (inside, outside): (Vec<&Group>, Vec<&Group>) =
         others.partition(|other| other.groups.contains(&group.name));
     let outside = outside.iter().map(|other| (other.id.as_str(), other.name.as_str()));
-    let may_add = may && outside.len() > 0;
+    let may_add = may_modify && outside.len() > 0;
     html! {
         @if may_add || !inside.is_empty() {
             section.panel {
@@ -180,14 +164,14 @@ fn render_nested_groups_panel(
                             @for other in inside {
                                 tr data-key=(other.id) {
                                     td.lead-c { a href=(PermissionsPage::Group(other.id.clone()).path()) { b { (other.name) } } }
-                                    td.num { @if may { (current_page.render_action_button("unnest", &other.id, labels.take_out)) } }
+                                    td.num { @if may_modify { (forms.page.render_action_button("unnest", &other.id, labels.take_out)) } }
                                 }
                             }
                         }
                     }
                 }
                 @if may_add {
-                    (draft.render_collapsible_form(labels.put_group, &draft.render_select("id", labels.group, labels.choose, outside), labels.add_it))
+                    (form.render_collapsible_form(labels.put_group, &form.render_select("id", labels.group, labels.choose, outside), labels.add_it))
                 }
             }
         }
@@ -198,9 +182,9 @@ fn render_nested_groups_panel(
 pub(super) fn build_removal_confirmation(view: &View, group: &Group) -> AccessConfirmation {
     let labels = &view.messages().permissions;
     let title = (labels.remove_title)(&group.name);
-    let means = html! {
+    let explanation = html! {
         p { (labels.remove_group_means) }
         @if !group.users.is_empty() { dl.kv { dt { (labels.users_panel) } dd { (group.users.join(", ")) } } }
     };
-    AccessConfirmation { explanation: means, button: title.clone(), title, trial: None }
+    AccessConfirmation::new(title, explanation)
 }

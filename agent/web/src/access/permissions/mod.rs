@@ -21,114 +21,106 @@ mod tokens;
 mod user;
 mod users;
 
+use axum::Router;
 use axum::extract::{Form, Path, Query};
 use axum::http::header::SET_COOKIE;
 use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::{get, post};
 use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
 use peerage_api::access::{ListGroups, ListRoles, ListTokens, ListUsers};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_server::api::Agent;
 use serde::Deserialize;
 
 use self::can_i::PermissionCheckQuery;
 use self::confirm::AccessConfirmation;
-use self::draft::{RejectedForm, SubmittedFields};
-pub(crate) use self::pools::routes as pool_routes;
-pub(crate) use self::realms::routes as realm_routes;
+use self::draft::{PageForms, RejectedForm, SubmittedFields};
 use self::return_to::PermissionsPage;
 use self::tabs::Tab;
-pub(crate) use self::tokens::{
-    render_own_tokens_panel as own_tokens, render_revoke_tokens_checkbox,
-};
+pub(crate) use self::tokens::{render_own_tokens_panel, render_revoke_tokens_checkbox};
 use crate::impersonate;
 use crate::menu::Page;
-use crate::page::with_error_status;
+use crate::page::{redirect_home, try_page, with_error_status};
 use crate::view::View;
 
-pub(crate) async fn show_permissions_overview(
-    view: View,
-    Query(check_query): Query<PermissionCheckQuery>,
-) -> Response {
+pub(crate) fn routes() -> Router<Agent> {
+    Router::new()
+        .route("/permissions", get(show_overview))
+        .route("/permissions/{what}", post(handle_form).get(redirect_home))
+        .route("/permissions/{what}/{id}", get(show_confirmation))
+        .route("/guests/{node}/{engine}/{key}/permissions", get(show_guest_permissions))
+        .route("/users/{id}", get(show_user))
+        .route("/groups/{id}", get(show_group))
+        .route("/roles/{id}", get(show_role))
+        .merge(realms::routes())
+        .merge(pools::routes())
+}
+
+async fn show_overview(view: View, Query(check_query): Query<PermissionCheckQuery>) -> Response {
     render_overview(&view, &check_query, None).await
 }
 
-pub(crate) async fn show_user(view: View, Path(id): Path<String>) -> Response {
-    show_permissions_page(&view, &PermissionsPage::User(id)).await
+async fn show_user(view: View, Path(id): Path<String>) -> Response {
+    user::render_user_page(&view, &id, None).await
 }
 
-pub(crate) async fn show_group(view: View, Path(id): Path<String>) -> Response {
-    show_permissions_page(&view, &PermissionsPage::Group(id)).await
+async fn show_group(view: View, Path(id): Path<String>) -> Response {
+    groups::render_group_page(&view, &id, None).await
 }
 
-pub(crate) async fn show_role(view: View, Path(id): Path<String>) -> Response {
-    show_permissions_page(&view, &PermissionsPage::Role(id)).await
-}
-
-async fn show_permissions_page(view: &View, return_page: &PermissionsPage) -> Response {
-    render_permissions_page(view, return_page, None).await
+async fn show_role(view: View, Path(id): Path<String>) -> Response {
+    roles::render_role_page(&view, &id, None).await
 }
 
 /// Handles a form submitted from one of the Permissions pages. The last segment of the URL path
 /// names the action.
-pub(crate) async fn handle_permissions_form(
+async fn handle_form(
     view: View,
     Path(action): Path<String>,
     Form(submitted): Form<SubmittedFields>,
 ) -> Response {
     let return_page = submitted.return_page();
-    if let Some(outcome) = pool_actions::run_form_action(&view, &action, &submitted).await {
-        return match outcome {
-            Ok(next) => next,
-            Err(error) => {
-                let rejected = RejectedForm::new(action, submitted, error);
-                render_permissions_page(&view, &return_page, Some(&rejected)).await
-            }
-        };
-    }
-    let done = match action.as_str() {
-        "token" => match tokens::create_token(&view, &submitted).await {
-            Ok(token) => return tokens::render_new_token_page(&view, &return_page, &token),
-            Err(error) => Err(error),
-        },
-        action => actions::run_form_action(&view, action, &return_page, &submitted).await,
-    };
-    match done {
-        // Return to the overview after a removal, because the page of the removed item no longer
-        // exists.
-        Ok(()) if action.starts_with("remove-") || return_page == PermissionsPage::All => {
-            Redirect::to(&Tab::of_action(&action).url()).into_response()
-        }
-        Ok(()) => Redirect::to(&return_page.path()).into_response(),
+    match run_action(&view, &action, &submitted).await {
+        Ok(response) => response,
         Err(error) if actions::NEEDS_CONFIRMATION.contains(&action.as_str()) => {
-            render_confirmation_page(
-                &view,
-                &action,
-                submitted.field_value("id"),
-                &return_page,
-                Some(&error),
-            )
-            .await
+            let id = submitted.field_value("id");
+            render_confirmation_page(&view, &action, id, &return_page, Some(&error)).await
         }
         Err(error) => {
-            render_permissions_page(
-                &view,
-                &return_page,
-                Some(&RejectedForm::new(action, submitted, error)),
-            )
-            .await
+            let rejected = RejectedForm::new(action, submitted, error);
+            render_rejected_form(&view, &return_page, &rejected).await
         }
     }
+}
+
+/// Runs the action of a form, and returns the next page.
+async fn run_action(view: &View, action: &str, submitted: &SubmittedFields) -> ApiResult<Response> {
+    if let Some(outcome) = pool_actions::run_form_action(view, action, submitted).await {
+        return outcome;
+    }
+    let return_page = submitted.return_page();
+    if action == "token" {
+        let token = tokens::create_token(view, submitted).await?;
+        return Ok(tokens::render_new_token_page(view, &return_page, &token));
+    }
+
+    actions::run_form_action(view, action, &return_page, submitted).await?;
+    // Return to the overview after a removal, because the page of the removed item no longer exists.
+    let to_overview = action.starts_with("remove-") || return_page == PermissionsPage::All;
+    let next = if to_overview { Tab::of_action(action).url() } else { return_page.path() };
+    Ok(Redirect::to(&next).into_response())
 }
 
 /// The query parameter that names the page to return to.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct ReturnToQuery {
+struct ReturnToQuery {
     from: String,
 }
 
 /// Shows the confirmation page for an irreversible action.
-pub(crate) async fn show_confirmation(
+async fn show_confirmation(
     view: View,
     Path((action, id)): Path<(String, String)>,
     Query(back): Query<ReturnToQuery>,
@@ -145,12 +137,12 @@ async fn render_confirmation_page(
 ) -> Response {
     match build_confirmation(view, action, id).await {
         Some(confirmation) => {
-            confirm::render_confirmation(view, (action, id), return_page, &confirmation, error)
+            confirm::render_confirmation(view, action, id, return_page, &confirmation, error)
         }
         // The item was not found, for example because another user has already removed it.
         None => {
-            let gone = ApiError::new(ErrorCode::NotFound, "this object no longer exists");
-            view.render_error_page(error.unwrap_or(&gone))
+            let not_found = ApiError::new(ErrorCode::NotFound, "this object no longer exists");
+            view.render_error_page(error.unwrap_or(&not_found))
         }
     }
 }
@@ -178,10 +170,8 @@ async fn build_confirmation(view: &View, action: &str, id: &str) -> Option<Acces
         "remove-realm" => realms::build_removal_confirmation(view, id).await?,
         "remove-role" => {
             let roles = view.visible_items(ListRoles {}).await;
-            roles::build_removal_confirmation(
-                view,
-                roles.iter().find(|role| role.id == id && !role.built_in)?,
-            )
+            let role = roles.iter().find(|role| role.id == id && !role.built_in)?;
+            roles::build_removal_confirmation(view, role)
         }
         _ => return None,
     })
@@ -200,7 +190,7 @@ pub(crate) async fn set_impersonated_user(
     Form(impersonate_form): Form<ImpersonateForm>,
 ) -> Response {
     let policy = view.agent.sign_in().rights().policy();
-    let caller = view.impersonator.as_ref().or(view.request_context.who.as_ref().ok());
+    let caller = view.impersonator.as_ref().or(view.caller());
     let id = caller
         .and_then(|caller| impersonate::resolve_user_id(&policy, caller, &impersonate_form.user));
     let mut response = Redirect::to("/").into_response();
@@ -210,25 +200,22 @@ pub(crate) async fn set_impersonated_user(
     response
 }
 
-/// Renders the page that contains a form, with the submitted values if the form was rejected.
-async fn render_permissions_page(
+/// Renders the page that contains a rejected form, with the submitted values.
+async fn render_rejected_form(
     view: &View,
-    return_page: &PermissionsPage,
-    rejected: Option<&RejectedForm>,
+    page: &PermissionsPage,
+    form: &RejectedForm,
 ) -> Response {
-    match (return_page, rejected) {
-        (PermissionsPage::User(id), _) => user::render_user_page(view, id, rejected).await,
-        (PermissionsPage::Group(id), _) => groups::render_group_page(view, id, rejected).await,
-        (PermissionsPage::Role(id), _) => roles::render_role_page(view, id, rejected).await,
-        (PermissionsPage::Guest(guest), _) => render_guest_permissions(view, guest, rejected).await,
-        (PermissionsPage::Pools, _) => pools::render_pool_list(view, rejected).await,
-        (PermissionsPage::Pool(id), _) => pools::render_pool_page(view, id, rejected).await,
-        (PermissionsPage::Own, Some(rejected)) => {
-            tokens::render_rejected_token_form(view, rejected)
-        }
-        (PermissionsPage::All | PermissionsPage::Own, _) => {
-            render_overview(view, &PermissionCheckQuery::default(), rejected).await
-        }
+    let rejected = Some(form);
+    match page {
+        PermissionsPage::User(id) => user::render_user_page(view, id, rejected).await,
+        PermissionsPage::Group(id) => groups::render_group_page(view, id, rejected).await,
+        PermissionsPage::Role(id) => roles::render_role_page(view, id, rejected).await,
+        PermissionsPage::Guest(guest) => render_guest_permissions(view, guest, rejected).await,
+        PermissionsPage::Pools => pools::render_pool_list(view, rejected).await,
+        PermissionsPage::Pool(id) => pools::render_pool_page(view, id, rejected).await,
+        PermissionsPage::Own => tokens::render_rejected_token_form(view, form),
+        PermissionsPage::All => render_overview(view, &Default::default(), rejected).await,
     }
 }
 
@@ -244,30 +231,29 @@ async fn render_overview(
     let labels = &view.messages().permissions;
     let facts =
         html! { li { ((labels.users)(users.len())) } li { ((labels.grants)(grants.len())) } };
-    let may_look = view.is_allowed(Privilege::AccessAudit.on(Resource::Access));
+    let may_list_all = view.is_allowed(Privilege::AccessAudit.on(Resource::Access));
+    let forms = PageForms { page: &PermissionsPage::All, rejected };
     let panel = match tab {
-        Tab::Users => users::render_users_panel(
-            view,
-            &users,
-            &view.visible_items(ListGroups {}).await,
-            rejected,
-        ),
-        Tab::Groups if may_look => {
-            groups::render_groups_panel(view, &view.visible_items(ListGroups {}).await, rejected)
+        Tab::Users => {
+            let groups = view.visible_items(ListGroups {}).await;
+            users::render_users_panel(view, forms, &users, &groups)
         }
-        Tab::Roles if may_look => {
-            roles::render_roles_panel(view, &view.visible_items(ListRoles {}).await, rejected)
+        Tab::Groups if may_list_all => {
+            groups::render_groups_panel(view, forms, &view.visible_items(ListGroups {}).await)
+        }
+        Tab::Roles if may_list_all => {
+            roles::render_roles_panel(view, forms, &view.visible_items(ListRoles {}).await)
         }
         Tab::Tokens => {
             let tokens = view.visible_items(ListTokens {}).await;
-            tokens::render_tokens_panel(view, &PermissionsPage::All, &tokens, None, rejected)
+            tokens::render_tokens_panel(view, forms, &tokens, None)
         }
-        Tab::Realms if may_look => realms::render_realms_panel(view).await,
+        Tab::Realms if may_list_all => realms::render_realms_panel(view).await,
         Tab::Check => can_i::render_permission_check_panel(view, check_query).await,
-        _ => grants::render_grants_panel(view, &PermissionsPage::All, &grants, rejected).await,
+        _ => grants::render_grants_panel(view, forms, &grants, "").await,
     };
     let content = html! {
-        (tab.render_bar(view, may_look))
+        (tab.render_bar(view, may_list_all))
         div.stack {
             (draft::render_unshown_error(view, rejected))
             (panel)
@@ -277,13 +263,12 @@ async fn render_overview(
         }
     };
     let error = rejected.map(|rejected| &rejected.error);
-    with_error_status(
-        error,
-        view.render_section_page(Page::Permissions, &facts, &Markup::default(), &content),
-    )
+    let response =
+        view.render_section_page(Page::Permissions, &facts, &Markup::default(), &content);
+    with_error_status(error, response)
 }
 
-pub(crate) async fn show_guest_permissions(
+async fn show_guest_permissions(
     view: View,
     Path((node, engine, key)): Path<(String, String, String)>,
 ) -> Response {
@@ -297,15 +282,9 @@ async fn render_guest_permissions(
     rejected: Option<&RejectedForm>,
 ) -> Response {
     let Some(request) = pool_actions::parse_guest(guest) else {
-        return view.render_error_page(&ApiError::new(
-            ErrorCode::NotFound,
-            "this object no longer exists",
-        ));
+        return view.render_not_found("this object no longer exists");
     };
-    let detail = match view.load_guest(request).await {
-        Ok(detail) => detail,
-        Err(error) => return view.render_error_page(&error),
-    };
+    let detail = try_page!(view, view.load_guest(request).await);
     let mut grants = view.visible_grants().await;
     let pool_paths = pools::paths_reaching(view, &detail.guest);
     grants.retain(|grant| {
@@ -314,13 +293,11 @@ async fn render_guest_permissions(
             || (grant.propagate
                 && detail.path.starts_with(&format!("{}/", grant.path.trim_end_matches('/'))))
     });
-    let page = PermissionsPage::Guest(guest.to_owned());
+    let forms = PageForms { page: &PermissionsPage::Guest(guest.to_owned()), rejected };
     let content = html! {
         header.head { div { h2 { (Page::Permissions.label(view.language)) } ul.facts { li { code.break { (detail.path) } } } } }
-        div.stack { (grants::render_grants_on(view, &page, &grants, rejected, &detail.path).await) (draft::render_unshown_error(view, rejected)) }
+        div.stack { (grants::render_grants_panel(view, forms, &grants, &detail.path).await) (draft::render_unshown_error(view, rejected)) }
     };
-    with_error_status(
-        rejected.map(|rejected| &rejected.error),
-        view.render_guest_layout(&detail.guest, &content),
-    )
+    let response = view.render_guest_layout(&detail.guest, &content);
+    with_error_status(rejected.map(|rejected| &rejected.error), response)
 }

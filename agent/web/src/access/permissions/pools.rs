@@ -11,14 +11,15 @@ use peerage_api::guests::{Guest, ListGuests};
 use peerage_api::text::url_encoded;
 use peerage_server::api::Agent;
 
-use super::draft::{FormRenderer, RejectedForm, TextInput, render_unshown_error};
+use super::draft::{PageForms, RejectedForm, render_unshown_error};
 use super::return_to::PermissionsPage;
 use super::{choices, grants, pool_actions};
 use crate::icons::Icon;
 use crate::menu::Page;
-use crate::page::with_error_status;
+use crate::page::{try_page, with_error_status};
 use crate::state::guest_state_class;
 use crate::view::View;
+use crate::widgets::input::Input;
 use crate::widgets::layout::Confirmation;
 use crate::widgets::pool_tree::{member_url, pool_url};
 use crate::widgets::table::{Column, SortKey};
@@ -54,16 +55,13 @@ fn has_privilege(view: &View, privilege: Privilege, path: &str) -> bool {
 pub(super) async fn render_pool_list(view: &View, rejected: Option<&RejectedForm>) -> Response {
     let labels = &view.messages().pools;
     let permissions = &view.messages().permissions;
-    let mut pools = match view.try_visible_items(ListPools {}).await {
-        Ok(pools) => pools,
-        Err(error) => return view.render_error_page(&error),
-    };
+    let mut pools = try_page!(view, view.try_visible_items(ListPools {}).await);
     view.sort_rows(&mut pools, |pool, column| {
         (column == "pool").then(|| SortKey::text(&pool.name))
     });
 
-    let draft = FormRenderer::new(view, pool_actions::ADD, &PermissionsPage::Pools, rejected);
-    let name = TextInput::with_example("dev").required();
+    let forms = PageForms { page: &PermissionsPage::Pools, rejected };
+    let form = forms.form(view, pool_actions::ADD);
     let panel = html! {
         section.panel #pools aria-label=(labels.pools) {
             @if pools.is_empty() {
@@ -73,10 +71,10 @@ pub(super) async fn render_pool_list(view: &View, rejected: Option<&RejectedForm
             }
             @if has_privilege(view, Privilege::PoolModify, POOLS_PATH) {
                 @let fields = html! {
-                    (draft.render_text_input("name", permissions.name, &name))
-                    (draft.render_text_input("comment", permissions.comment, &TextInput::default()))
+                    (form.render_input(Input::new("name", permissions.name, "").placeholder("dev").required()))
+                    (form.render_input(Input::new("comment", permissions.comment, "")))
                 };
-                (draft.render_collapsible_form(labels.add_pool, &fields, permissions.add_it))
+                (form.render_collapsible_form(labels.add_pool, &fields, permissions.add_it))
             }
         }
     };
@@ -118,21 +116,19 @@ pub(super) async fn render_pool_page(
     pool: &str,
     rejected: Option<&RejectedForm>,
 ) -> Response {
-    let pool = match view.call(GetPool { pool: pool.to_owned() }).await {
-        Ok(pool) => pool,
-        Err(error) => return view.render_error_page(&error),
-    };
+    let pool = try_page!(view, view.call(GetPool { pool: pool.to_owned() }).await);
     let page = PermissionsPage::Pool(pool.id.clone());
+    let forms = PageForms { page: &page, rejected };
     let path = pool_path(&pool.name);
     let may_modify = has_privilege(view, Privilege::PoolModify, &path);
 
     // The panels are rendered first, so that an error is not repeated above the form that shows it.
     let panels = html! {
-        (render_guests_panel(view, &page, &pool, rejected).await)
+        (render_guests_panel(view, forms, &pool).await)
         @if has_privilege(view, Privilege::AccessAudit, &path) {
-            (render_grants_panel(view, &page, &path, rejected).await)
+            (render_grants_panel(view, forms, &path).await)
         }
-        @if may_modify { (render_details_form(view, &page, &pool, rejected)) }
+        @if may_modify { (render_details_form(view, forms, &pool)) }
     };
     let content = html! {
         p.crumb { a href=(Page::Pools.path()) { (Page::Pools.label(view.language)) } }
@@ -160,12 +156,7 @@ pub(super) async fn render_pool_page(
     with_error_status(rejected.map(|rejected| &rejected.error), response)
 }
 
-async fn render_guests_panel(
-    view: &View,
-    page: &PermissionsPage,
-    pool: &Pool,
-    rejected: Option<&RejectedForm>,
-) -> Markup {
+async fn render_guests_panel(view: &View, forms: PageForms<'_>, pool: &Pool) -> Markup {
     let labels = &view.messages().pools;
     let guests = &view.messages().guests;
     let may_modify = has_privilege(view, Privilege::PoolModify, &pool_path(&pool.name));
@@ -176,7 +167,7 @@ async fn render_guests_panel(
         Column::new("", guests.node),
         Column::actions(view),
     ];
-    let draft = FormRenderer::new(view, pool_actions::ADD_GUEST, page, rejected);
+    let form = forms.form(view, pool_actions::ADD_GUEST);
     let permissions = &view.messages().permissions;
     html! {
         section.panel #pool-guests {
@@ -193,7 +184,7 @@ async fn render_guests_panel(
                     thead { tr { (view.render_headings(&columns)) } }
                     tbody {
                         @for guest in &pool.guests {
-                            (render_guest_row(view, may_modify.then_some(page), guest))
+                            (render_guest_row(view, may_modify.then_some(forms.page), guest))
                         }
                     }
                 }
@@ -202,11 +193,11 @@ async fn render_guests_panel(
                 @let options = candidates.iter().map(|(value, label)| (&**value, &**label));
                 @let fields = html! {
                     div {
-                        (draft.render_select("id", guests.guest, permissions.choose, options))
+                        (form.render_select("id", guests.guest, permissions.choose, options))
                         p.help { (labels.add_guest_help) }
                     }
                 };
-                (draft.render_collapsible_form(labels.add_guest, &fields, permissions.add_it))
+                (form.render_collapsible_form(labels.add_guest, &fields, permissions.add_it))
             }
         }
     }
@@ -259,7 +250,7 @@ async fn list_candidates(view: &View, pool: &Pool) -> Vec<(String, String)> {
         let Ok(node) = guest.node_id.parse() else { continue };
         let pools = access.pools_of(node, guest.engine, &guest.key).maybe;
         if pools.iter().any(|id| id.to_string() == pool.id)
-            || view.denial_reason(Privilege::PoolModify.on(guest.resource())).is_some()
+            || !view.is_allowed(Privilege::PoolModify.on(guest.resource()))
         {
             continue;
         }
@@ -272,37 +263,22 @@ async fn list_candidates(view: &View, pool: &Pool) -> Vec<(String, String)> {
     candidates
 }
 
-async fn render_grants_panel(
-    view: &View,
-    page: &PermissionsPage,
-    path: &str,
-    rejected: Option<&RejectedForm>,
-) -> Markup {
-    let mut granted = view.visible_grants().await;
-    granted.retain(|grant| grant.path == path || (grant.propagate && grant.path == POOLS_PATH));
+async fn render_grants_panel(view: &View, forms: PageForms<'_>, path: &str) -> Markup {
+    let mut grants = view.visible_grants().await;
+    grants.retain(|grant| grant.path == path || (grant.propagate && grant.path == POOLS_PATH));
     html! {
-        (grants::render_grants_on(view, page, &granted, rejected, path).await)
+        (grants::render_grants_panel(view, forms, &grants, path).await)
         (choices::render_path_suggestions(view).await)
     }
 }
 
-fn render_details_form(
-    view: &View,
-    page: &PermissionsPage,
-    pool: &Pool,
-    rejected: Option<&RejectedForm>,
-) -> Markup {
+fn render_details_form(view: &View, forms: PageForms<'_>, pool: &Pool) -> Markup {
     let labels = &view.messages().permissions;
-    let draft = FormRenderer::new(view, pool_actions::SET, page, rejected);
-    let name = TextInput::with_value(&pool.name).required();
-    let comment = TextInput::with_value(pool.comment.as_deref().unwrap_or_default());
-    let fields = html! {
-        (draft.render_text_input("name", labels.name, &name))
-        (draft.render_text_input("comment", labels.comment, &comment))
-    };
+    let form = forms.form(view, pool_actions::SET);
+    let fields = form.render_name_and_comment(&pool.name, pool.comment.as_deref());
     html! {
         section.panel {
-            (draft.render_collapsible_form(view.messages().pools.details, &fields, labels.save))
+            (form.render_collapsible_form(view.messages().pools.details, &fields, labels.save))
         }
     }
 }

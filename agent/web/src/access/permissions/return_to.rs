@@ -112,8 +112,8 @@ impl PermissionsPage {
         id: &str,
         name: &str,
     ) -> Markup {
-        let way = format!("/permissions/{action_name}/{}", url_encoded(id, false));
-        html! { a.btn.quiet.s-btn href={ (way) "?from=" (url_encoded(&self.to_form_value(), false)) } { (name) } }
+        let url = format!("/permissions/{action_name}/{}", url_encoded(id, false));
+        html! { a.btn.quiet.s-btn href={ (url) "?from=" (url_encoded(&self.to_form_value(), false)) } { (name) } }
     }
 }
 

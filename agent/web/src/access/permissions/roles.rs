@@ -4,14 +4,10 @@ use axum::response::Response;
 use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
 use peerage_api::access::{ListRoles, Role};
-use peerage_api::{ApiError, ErrorCode};
 
-use super::confirm::{AccessConfirmation, render_breadcrumbs};
-use super::draft::{
-    FormRenderer, RejectedForm, TextInput, original_field_name, render_unshown_error,
-};
+use super::confirm::{AccessConfirmation, render_item_page};
+use super::draft::{FormRenderer, PageForms, RejectedForm};
 use super::return_to::PermissionsPage;
-use crate::page::with_error_status;
 use crate::view::View;
 use crate::widgets::table::{Column, SortKey};
 
@@ -26,22 +22,23 @@ pub(super) fn describe_role(view: &View, role: &Role) -> String {
 }
 
 /// Renders the panel that lists all roles.
-pub(super) fn render_roles_panel(
-    view: &View,
-    roles: &[Role],
-    rejected: Option<&RejectedForm>,
-) -> Markup {
+pub(super) fn render_roles_panel(view: &View, forms: PageForms<'_>, roles: &[Role]) -> Markup {
     let labels = &view.messages().permissions;
-    let draft = FormRenderer::new(view, "role", &PermissionsPage::All, rejected);
+    let form = forms.form(view, "role");
     let mut roles = Vec::from_iter(roles);
     view.sort_rows(&mut roles, |role, column| {
         (column == "role-name").then(|| SortKey::text(&role.name))
     });
+    let columns = [
+        Column::new("role-name", labels.name),
+        Column::new("", labels.comment),
+        Column::actions(view),
+    ];
     html! {
         section.panel #roles {
             header { h2 { (labels.roles) } }
             table.cards {
-                thead { tr { (view.render_headings(&[Column::new("role-name", labels.name), Column::new("", labels.comment), Column::actions(view)])) } }
+                thead { tr { (view.render_headings(&columns)) } }
                 tbody {
                     @for role in roles {
                         tr data-key=(role.id) {
@@ -50,34 +47,28 @@ pub(super) fn render_roles_panel(
                                 @if !role.built_in { " " span.tag { (labels.own) } }
                             }
                             td data-th=(labels.comment) { (describe_role(view, role)) }
-                                td.do { @if can_modify_roles(view) && !role.built_in { (PermissionsPage::Role(role.id.clone()).render_row_buttons(view)) } }
+                            td.do { @if can_modify_roles(view) && !role.built_in { (PermissionsPage::Role(role.id.clone()).render_row_buttons(view)) } }
                         }
                     }
                 }
             }
             @if can_modify_roles(view) {
-                (draft.render_collapsible_form(labels.add_role, &render_role_fields(view, &draft, None), labels.add_it))
+                (form.render_collapsible_form(labels.add_role, &render_role_fields(view, &form, None), labels.add_it))
             }
         }
     }
 }
 
-fn render_role_fields<'a>(view: &View, draft: &FormRenderer<'a>, role: Option<&'a Role>) -> Markup {
+fn render_role_fields(view: &View, form: &FormRenderer<'_>, role: Option<&Role>) -> Markup {
     let labels = &view.messages().permissions;
     let privileges = Vec::from_iter(Privilege::all().map(|privilege| privilege.to_string()));
     let privileges = privileges.iter().map(|privilege| (privilege.as_str(), privilege.as_str()));
-    let has =
-        |privilege: &str| role.is_some_and(|role| role.rights.iter().any(|name| name == privilege));
-    let name = role.map(|role| role.name.as_str()).unwrap_or_default();
-    let comment = role.and_then(|role| role.comment.as_deref()).unwrap_or_default();
+    let rights = role.map_or(&[][..], |role| &role.rights);
+    let name = role.map_or("", |role| &role.name);
     html! {
-        (draft.render_text_input("name", labels.name, &TextInput::with_value(name).required()))
-        (draft.render_text_input("comment", labels.comment, &TextInput::with_value(comment)))
-        @if let Some(role) = role {
-            @let now = role.rights.join(" ");
-            input type="hidden" name=(original_field_name("rights")) value=(draft.value_to_show(&original_field_name("rights"), &now));
-        }
-        (draft.render_checkboxes("rights", labels.rights, privileges, has))
+        (form.render_name_and_comment(name, role.and_then(|role| role.comment.as_deref())))
+        @if role.is_some() { (form.render_original("rights", &rights.join(" "))) }
+        (form.render_checkboxes("rights", labels.rights, privileges, |privilege| rights.iter().any(|name| name == privilege)))
     }
 }
 
@@ -89,48 +80,33 @@ pub(super) async fn render_role_page(
 ) -> Response {
     let roles = view.visible_items(ListRoles {}).await;
     let Some(role) = roles.iter().find(|role| role.id == id || role.name == id) else {
-        return view
-            .render_error_page(&ApiError::new(ErrorCode::NotFound, "there is no such role"));
+        return view.render_not_found("there is no such role");
     };
     let labels = &view.messages().permissions;
     let current_page = PermissionsPage::Role(role.id.clone());
-    let draft = FormRenderer::new(view, "set-role", &current_page, rejected);
+    let forms = PageForms { page: &current_page, rejected };
+    let form = forms.form(view, "set-role");
     let may_modify = can_modify_roles(view) && !role.built_in;
     let panels = html! {
         section.panel {
             header { h2 { (labels.rights) } }
             div.body { ul.count { @for name in &role.rights { li { code { (name) } } } } }
             @if may_modify {
-                (draft.render_collapsible_form(labels.set_details, &render_role_fields(view, &draft, Some(role)), labels.save))
+                (form.render_collapsible_form(labels.set_details, &render_role_fields(view, &form, Some(role)), labels.save))
             }
         }
     };
-    let content = html! {
-        (render_breadcrumbs(view))
-        header.head {
-            div {
-                h1 { (role.name) }
-                ul.facts {
-                    li { (if role.built_in { labels.built_in } else { labels.own }) }
-                    li { (describe_role(view, role)) }
-                }
-            }
-            @if may_modify { div.acts { (current_page.render_confirmation_link("remove-role", &role.id, labels.remove)) } }
-        }
-        div.stack { (render_unshown_error(view, rejected)) (panels) }
+    let facts = html! {
+        li { (if role.built_in { labels.built_in } else { labels.own }) }
+        li { (describe_role(view, role)) }
     };
-    let error = rejected.map(|rejected| &rejected.error);
-    with_error_status(error, view.page_with_sidebar(&role.name, "permissions", None, &content))
+    let remove = current_page.render_confirmation_link("remove-role", &role.id, labels.remove);
+    render_item_page(view, &role.name, &facts, may_modify.then_some(remove), &panels, rejected)
 }
 
 /// Builds the confirmation for removing a role.
 pub(super) fn build_removal_confirmation(view: &View, role: &Role) -> AccessConfirmation {
     let labels = &view.messages().permissions;
     let title = (labels.remove_title)(&role.name);
-    AccessConfirmation {
-        explanation: html! { p { (labels.remove_role_means) } },
-        button: title.clone(),
-        title,
-        trial: None,
-    }
+    AccessConfirmation::new(title, html! { p { (labels.remove_role_means) } })
 }

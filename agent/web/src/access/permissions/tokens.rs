@@ -9,15 +9,17 @@ use peerage_api::access::{CreateToken, Token};
 
 use super::choices::USERS;
 use super::confirm::AccessConfirmation;
-use super::draft::{FormRenderer, RejectedForm, SubmittedFields, TextInput};
+use super::draft::{FormRenderer, PageForms, RejectedForm, SubmittedFields};
 use super::return_to::PermissionsPage;
-use crate::page::{render_checkbox, render_panel as panel_of, with_error_status};
+use crate::page::{render_checkbox, render_panel, with_error_status};
 use crate::view::View;
+use crate::widgets::input::Input;
 use crate::widgets::table::{Column, SortKey};
 
 /// Renders the signed-in user's tokens for the account page.
 pub(crate) fn render_own_tokens_panel(view: &View, tokens: &[Token], user: &str) -> Markup {
-    render_tokens_panel(view, &PermissionsPage::Own, tokens, Some(user), None)
+    let forms = PageForms { page: &PermissionsPage::Own, rejected: None };
+    render_tokens_panel(view, forms, tokens, Some(user))
 }
 
 /// Renders the checkbox with which a password change also revokes the user's API tokens. Empty if
@@ -33,24 +35,20 @@ pub(crate) fn render_revoke_tokens_checkbox(view: &View, tokens: &[Token], is_on
 /// the user if that is `None`.
 pub(super) fn render_tokens_panel(
     view: &View,
-    current_page: &PermissionsPage,
+    forms: PageForms<'_>,
     tokens: &[Token],
     user: Option<&str>,
-    rejected: Option<&RejectedForm>,
 ) -> Markup {
     let labels = &view.messages().permissions;
-    let may_make = match user {
-        Some(user) => view.denial_reason(Privilege::AccessKeys.on(Resource::Account(user))),
-        None => view.denial_reason(Privilege::AccessKeys.on(Resource::Access)),
-    };
+    let account = user.map_or(Resource::Access, Resource::Account);
+    let form = forms.form(view, "token");
     html! {
         section.panel #tokens {
             header { h2 { (labels.tokens) } }
             @if tokens.is_empty() { div.body { p.soft { (labels.no_tokens) } } }
-            @else { (render_tokens_table(view, current_page, tokens)) }
-            @if may_make.is_none() {
-                (FormRenderer::new(view, "token", current_page, rejected)
-                    .render_collapsible_form(labels.make_token, &render_token_fields(view, current_page, user, rejected), labels.make_it))
+            @else { (render_tokens_table(view, forms.page, tokens)) }
+            @if view.is_allowed(Privilege::AccessKeys.on(account)) {
+                (form.render_collapsible_form(labels.make_token, &render_token_fields(view, &form, user), labels.make_it))
             }
         }
     }
@@ -65,13 +63,16 @@ fn render_tokens_table(view: &View, current_page: &PermissionsPage, tokens: &[To
         "token-until" => token.expires.as_deref().map(SortKey::text),
         _ => None,
     });
+    let columns = [
+        Column::new("token", labels.token),
+        Column::new("", labels.may),
+        Column::new("token-used", labels.used),
+        Column::new("token-until", labels.until),
+        Column::actions(view),
+    ];
     html! {
         table.cards {
-            thead {
-                tr {
-                    (view.render_headings(&[Column::new("token", labels.token), Column::new("", labels.may), Column::new("token-used", labels.used), Column::new("token-until", labels.until), Column::actions(view)]))
-                }
-            }
+            thead { tr { (view.render_headings(&columns)) } }
             tbody {
                 @for token in tokens {
                     tr data-key=(token.id) {
@@ -95,28 +96,19 @@ fn render_tokens_table(view: &View, current_page: &PermissionsPage, tokens: &[To
     }
 }
 
-fn render_token_fields(
-    view: &View,
-    current_page: &PermissionsPage,
-    user: Option<&str>,
-    rejected: Option<&RejectedForm>,
-) -> Markup {
+fn render_token_fields(view: &View, form: &FormRenderer<'_>, user: Option<&str>) -> Markup {
     let labels = &view.messages().permissions;
-    let draft = FormRenderer::new(view, "token", current_page, rejected);
+    let owner = Input { list: Some(USERS), ..Input::new("user", labels.who, "") };
     html! {
-        (draft.render_text_input("name", labels.name, &TextInput::with_example("ci").required()))
+        (form.render_input(Input::new("name", labels.name, "").placeholder("ci").required()))
         @match user {
             Some(user) => { input type="hidden" name="user" value=(user); }
-            None => {
-                (draft.render_text_input("user", labels.who, &TextInput {
-                    list: Some(USERS), ..TextInput::with_example("ada").required()
-                }))
-            }
+            None => (form.render_input(owner.placeholder("ada").required())),
         }
-        (draft.render_text_input("scope", labels.may, &TextInput::with_example("read").help(labels.scope_help)))
-        (draft.render_text_input("until", labels.until, &TextInput::with_example("90d").help(labels.ttl_help)))
+        (form.render_input(Input::new("scope", labels.may, "").placeholder("read").help(labels.scope_help)))
+        (form.render_input(Input::new("until", labels.until, "").placeholder("90d").help(labels.ttl_help)))
         @if needs_password(view, user) {
-            (draft.render_password_input("current", labels.current, labels.current_help, "current-password"))
+            (form.render_password_input("current", labels.current, labels.current_help, "current-password"))
         }
     }
 }
@@ -125,7 +117,7 @@ fn render_token_fields(
 /// token could be for the caller's own account. Local Unix users and those of OpenID Connect have no
 /// password here and are not asked.
 fn needs_password(view: &View, user: Option<&str>) -> bool {
-    let own = view.request_context.who.as_ref().ok().and_then(|caller| caller.user());
+    let own = view.caller().and_then(|caller| caller.user());
     view.own_realm_type().is_none_or(|kind| kind.is_directory())
         && own.is_some_and(|own| user.is_none_or(|user| user == own.id.to_string()))
 }
@@ -138,8 +130,7 @@ pub(super) async fn create_token(view: &View, submitted: &SubmittedFields) -> Ap
         user: user.strip_prefix("user:").unwrap_or(&user).to_owned(),
         scopes: submitted.field_value("scope").split_whitespace().map(str::to_owned).collect(),
         ttl: submitted.parse_duration_field("until")?,
-        current: Some(submitted.field_value("current").to_owned())
-            .filter(|current| !current.is_empty()),
+        current: submitted.password("current"),
     };
     Ok(view.call(request).await?.token)
 }
@@ -154,7 +145,7 @@ pub(super) fn render_new_token_page(
     let content = html! {
         header.head { h1 { (labels.made_token) } }
         div.stack.page-narrow {
-            (panel_of(labels.shown_once, &html! {
+            (render_panel(labels.shown_once, &html! {
                 output.token #token { (token) }
                 div.acts { (view.render_copy_button("token")) a.btn href=(current_page.path()) { (labels.have_it) } }
             }))
@@ -167,23 +158,20 @@ pub(super) fn render_new_token_page(
 pub(super) fn render_rejected_token_form(view: &View, rejected: &RejectedForm) -> Response {
     let labels = &view.messages().permissions;
     let user = rejected.submitted.field_value("user");
-    let fields = render_token_fields(view, &PermissionsPage::Own, Some(user), Some(rejected));
-    let form = FormRenderer::new(view, "token", &PermissionsPage::Own, Some(rejected))
-        .render_form(&fields, labels.make_it);
+    let forms = PageForms { page: &PermissionsPage::Own, rejected: Some(rejected) };
+    let form = forms.form(view, "token");
+    let fields = render_token_fields(view, &form, Some(user));
     let content = html! {
         header.head { h1 { (labels.make_token) } }
-        div.stack.page-narrow { section.panel { (form) } }
+        div.stack.page-narrow { section.panel { (form.render_form(&fields, labels.make_it)) } }
     };
-    with_error_status(
-        Some(&rejected.error),
-        view.page_with_sidebar(labels.make_token, "permissions", None, &content),
-    )
+    let response = view.page_with_sidebar(labels.make_token, "permissions", None, &content);
+    with_error_status(Some(&rejected.error), response)
 }
 
 /// Builds the confirmation for revoking a token.
 pub(super) fn build_revocation_confirmation(view: &View, token: &Token) -> AccessConfirmation {
     let labels = &view.messages().permissions;
     let title = (labels.revoke_title)(&token.name);
-    let means = html! { p { ((labels.revoke_means)(&token.user)) } };
-    AccessConfirmation { explanation: means, button: title.clone(), title, trial: None }
+    AccessConfirmation::new(title, html! { p { ((labels.revoke_means)(&token.user)) } })
 }

@@ -6,15 +6,14 @@ use peerage_access_proto::{Privilege, Resource};
 use peerage_api::access::{
     Group, ListGroups, ListSessions, ListTokens, ListUsers, Token, User, UserDetails,
 };
-use peerage_api::{ApiError, ErrorCode};
 
-use super::confirm::render_breadcrumbs;
-use super::draft::{FormRenderer, RejectedForm, TextInput, render_unshown_error};
+use super::confirm::render_item_page;
+use super::draft::{PageForms, RejectedForm};
 use super::return_to::PermissionsPage;
 use super::{choices, grants, tokens, users};
 use crate::access::sessions;
-use crate::page::with_error_status;
 use crate::view::View;
+use crate::widgets::input::Input;
 
 /// Renders the page of the user with this id or name.
 pub(super) async fn render_user_page(
@@ -26,78 +25,67 @@ pub(super) async fn render_user_page(
     let Some(details @ UserDetails { user, realm }) =
         users.iter().find(|details| details.user.id == id || details.user.name == id)
     else {
-        return view
-            .render_error_page(&ApiError::new(ErrorCode::NotFound, "there is no such user"));
+        return view.render_not_found("there is no such user");
     };
     let labels = &view.messages().permissions;
     let current_page = PermissionsPage::User(user.id.clone());
+    let forms = PageForms { page: &current_page, rejected };
     let groups = view.visible_items(ListGroups {}).await;
     // Include the grants of the user's groups, direct and nested.
     let of_groups = groups.iter().filter(|group| group.users.contains(&user.name));
-    let mut whom: Vec<String> = of_groups.map(|group| format!("group:{}", group.name)).collect();
-    whom.push(format!("user:{}", user.name));
-    let mut granted = view.visible_grants().await;
-    granted.retain(|grant| whom.contains(&grant.to));
+    let mut grantees: Vec<String> =
+        of_groups.map(|group| format!("group:{}", group.name)).collect();
+    grantees.push(format!("user:{}", user.name));
+    let mut grants = view.visible_grants().await;
+    grants.retain(|grant| grantees.contains(&grant.to));
     let mut tokens = view.visible_items(ListTokens {}).await;
     tokens.retain(|token| token.user == user.name);
-    let may_modify = view.denial_reason(Privilege::AccessModify.on(Resource::Account(&user.id)));
-    let may_keys = view.denial_reason(Privilege::AccessKeys.on(Resource::Account(&user.id)));
+
+    let may_modify = view.is_allowed(Privilege::AccessModify.on(Resource::Account(&user.id)));
+    let may_manage_keys = view.is_allowed(Privilege::AccessKeys.on(Resource::Account(&user.id)));
     let panels = html! {
-        (render_group_memberships(view, &current_page, details, &groups, rejected))
-        (grants::render_grants_panel(view, &current_page, &granted, rejected).await)
-        (tokens::render_tokens_panel(view, &current_page, &tokens, Some(&user.id), rejected))
-        (render_sessions_panel(view, &current_page, user, may_keys.is_none()).await)
-        @if may_keys.is_none() || may_modify.is_none() {
+        (render_group_memberships(view, forms, details, &groups))
+        (grants::render_grants_panel(view, forms, &grants, "").await)
+        (tokens::render_tokens_panel(view, forms, &tokens, Some(&user.id)))
+        (render_sessions_panel(view, &current_page, user, may_manage_keys).await)
+        @if may_manage_keys || may_modify {
             section.panel {
                 header { h2 { (labels.account) } }
                 div.body { p.soft { (labels.account_help) } }
-                @if may_keys.is_none() && realm.is_none() { (render_password_form(view, &current_page, user, &tokens, rejected)) }
-                @if may_modify.is_none() { (render_details_form(view, &current_page, user, rejected)) }
+                @if may_manage_keys && realm.is_none() { (render_password_form(view, forms, user, &tokens)) }
+                @if may_modify { (render_details_form(view, forms, user)) }
             }
         }
         (choices::render_path_suggestions(view).await)
     };
-    let content = html! {
-        (render_breadcrumbs(view))
-        header.head {
-            div {
-                h1 { (user.name) }
-                ul.facts {
-                    li { (users::render_account_status(view, details)) }
-                    @if let Some(realm) = realm { li { (view.messages().realms.realm) " " (realm.name) } }
-                    @if let Some(ends) = &user.expires { li { (labels.expires) " " (view.render_relative_time(ends)) } }
-                    @if let Some(mail) = &user.mail { li { (mail) } }
-                    @if let Some(comment) = &user.comment { li { (comment) } }
-                }
-            }
-            @if may_modify.is_none() {
-                div.acts {
-                    @if user.enabled { (current_page.render_action_button("disable", &user.id, labels.disable)) }
-                    @else { (current_page.render_action_button("enable", &user.id, labels.enable)) }
-                    (current_page.render_confirmation_link("remove-user", &user.id, labels.remove))
-                }
-            }
-        }
-        div.stack { (render_unshown_error(view, rejected)) (panels) }
+    let facts = html! {
+        li { (users::render_account_status(view, details)) }
+        @if let Some(realm) = realm { li { (view.messages().realms.realm) " " (realm.name) } }
+        @if let Some(ends) = &user.expires { li { (labels.expires) " " (view.render_relative_time(ends)) } }
+        @if let Some(mail) = &user.mail { li { (mail) } }
+        @if let Some(comment) = &user.comment { li { (comment) } }
     };
-    let error = rejected.map(|rejected| &rejected.error);
-    with_error_status(error, view.page_with_sidebar(&user.name, "permissions", None, &content))
+    let buttons = html! {
+        @if user.enabled { (current_page.render_action_button("disable", &user.id, labels.disable)) }
+        @else { (current_page.render_action_button("enable", &user.id, labels.enable)) }
+        (current_page.render_confirmation_link("remove-user", &user.id, labels.remove))
+    };
+    render_item_page(view, &user.name, &facts, may_modify.then_some(buttons), &panels, rejected)
 }
 
 fn render_group_memberships(
     view: &View,
-    current_page: &PermissionsPage,
+    forms: PageForms<'_>,
     details: &UserDetails,
     groups: &[Group],
-    rejected: Option<&RejectedForm>,
 ) -> Markup {
     let labels = &view.messages().permissions;
-    let may = view.is_allowed(Privilege::AccessModify.on(Resource::Root));
+    let may_modify = view.is_allowed(Privilege::AccessModify.on(Resource::Root));
     let user = &details.user;
     let names = details.all_groups();
-    let others = groups.iter().filter(|group| !names.contains(&group.name.as_str()));
-    let mut others = others.map(|group| (group.id.as_str(), group.name.as_str())).peekable();
-    let draft = FormRenderer::new(view, "join", current_page, rejected);
+    let joinable = groups.iter().filter(|group| !names.contains(&group.name.as_str()));
+    let mut joinable = joinable.map(|group| (group.id.as_str(), group.name.as_str())).peekable();
+    let form = forms.form(view, "join");
     html! {
         section.panel {
             header { h2 { (labels.groups) } }
@@ -116,7 +104,7 @@ fn render_group_memberships(
                                     @else { b { (name) } }
                                 }
                                 td { (group.and_then(|group| group.comment.as_deref()).unwrap_or_default()) }
-                                td.num { @if may { (current_page.render_action_button("quit", id, labels.take_out)) } }
+                                td.num { @if may_modify { (forms.page.render_action_button("quit", id, labels.take_out)) } }
                             }
                         }
                         @for name in details.realm.iter().flat_map(|realm| &realm.groups) {
@@ -125,8 +113,8 @@ fn render_group_memberships(
                     }
                 }
             }
-            @if may && others.peek().is_some() {
-                (draft.render_collapsible_form(labels.put_into, &draft.render_select("id", labels.group, labels.choose, others), labels.add_it))
+            @if may_modify && joinable.peek().is_some() {
+                (form.render_collapsible_form(labels.put_into, &form.render_select("id", labels.group, labels.choose, joinable), labels.add_it))
             }
         }
     }
@@ -139,8 +127,8 @@ async fn render_sessions_panel(
     may_end: bool,
 ) -> Markup {
     let labels = &view.messages().permissions;
-    let asked = ListSessions { user: Some(user.id.clone()) };
-    let sessions = view.visible_items(asked).await;
+    let request = ListSessions { user: Some(user.id.clone()) };
+    let sessions = view.visible_items(request).await;
     html! {
         section.panel {
             header {
@@ -159,41 +147,33 @@ async fn render_sessions_panel(
 
 fn render_password_form(
     view: &View,
-    current_page: &PermissionsPage,
+    forms: PageForms<'_>,
     user: &User,
     tokens: &[Token],
-    rejected: Option<&RejectedForm>,
 ) -> Markup {
     let labels = &view.messages().permissions;
-    let draft = FormRenderer::new(view, "password", current_page, rejected);
-    let own = view.request_context.who.as_ref().ok().and_then(|caller| caller.user());
+    let form = forms.form(view, "password");
+    let own = view.caller().and_then(|caller| caller.user());
     let is_own = own.is_some_and(|own| own.id.to_string() == user.id);
     let fields = html! {
         @if is_own && user.password {
-            (draft.render_password_input("current", labels.current, "", "current-password"))
+            (form.render_password_input("current", labels.current, "", "current-password"))
         }
-        (draft.render_password_input("password", labels.new_password, labels.password_help, "new-password"))
-        (draft.render_password_input("repeated", view.messages().cluster.repeat_password, "", "new-password"))
-        (tokens::render_revoke_tokens_checkbox(view, tokens, draft.is_selected("revoke_tokens", "true", true)))
+        (form.render_password_input("password", labels.new_password, labels.password_help, "new-password"))
+        (form.render_password_input("repeated", view.messages().cluster.repeat_password, "", "new-password"))
+        (tokens::render_revoke_tokens_checkbox(view, tokens, form.is_selected("revoke_tokens", "true", true)))
     };
-    draft.render_collapsible_form(labels.set_password, &fields, labels.set_it)
+    form.render_collapsible_form(labels.set_password, &fields, labels.set_it)
 }
 
-fn render_details_form(
-    view: &View,
-    current_page: &PermissionsPage,
-    user: &User,
-    rejected: Option<&RejectedForm>,
-) -> Markup {
+fn render_details_form(view: &View, forms: PageForms<'_>, user: &User) -> Markup {
     let labels = &view.messages().permissions;
-    let draft = FormRenderer::new(view, "set-user", current_page, rejected);
-    let comment = user.comment.as_deref();
+    let form = forms.form(view, "set-user");
     let mail = user.mail.as_deref();
     let fields = html! {
-        (draft.render_text_input("name", labels.name, &TextInput::with_value(&user.name).required()))
-        (draft.render_text_input("comment", labels.comment, &TextInput::with_value(comment.unwrap_or_default())))
-        (draft.render_text_input("mail", labels.mail, &TextInput::with_value(mail.unwrap_or_default())))
-        (draft.render_text_input("expires", labels.expires_after, &TextInput::default().help(labels.expires_help)))
+        (form.render_name_and_comment(&user.name, user.comment.as_deref()))
+        (form.render_input(Input::new("mail", labels.mail, mail.unwrap_or_default())))
+        (form.render_input(Input::new("expires", labels.expires_after, "").help(labels.expires_help)))
     };
-    draft.render_collapsible_form(labels.set_details, &fields, labels.save)
+    form.render_collapsible_form(labels.set_details, &fields, labels.save)
 }

@@ -5,17 +5,18 @@ use peerage_access_proto::{Privilege, Resource};
 use peerage_api::access::{Group, User, UserDetails};
 
 use super::confirm::AccessConfirmation;
-use super::draft::{FormRenderer, RejectedForm, TextInput};
+use super::draft::PageForms;
 use super::return_to::PermissionsPage;
 use crate::view::View;
+use crate::widgets::input::Input;
 use crate::widgets::table::{Column, SortKey};
 
 /// Renders the panel of all users that the caller may see.
 pub(super) fn render_users_panel(
     view: &View,
+    forms: PageForms<'_>,
     users: &[UserDetails],
     groups: &[Group],
-    rejected: Option<&RejectedForm>,
 ) -> Markup {
     let labels = &view.messages().permissions;
     let may_add = view.is_allowed(Privilege::AccessModify.on(Resource::Access));
@@ -23,13 +24,19 @@ pub(super) fn render_users_panel(
     view.sort_rows(&mut users, |details, column| {
         (column == "user-name").then(|| SortKey::text(&details.user.name))
     });
+    let columns = [
+        Column::new("user-name", labels.name),
+        Column::new("", labels.groups),
+        Column::new("", labels.standing),
+        Column::actions(view),
+    ];
     html! {
         section.panel #users {
             header { h2 { (labels.users_panel) } }
             @if users.is_empty() { div.body { p.soft { (labels.no_users) } } }
             @else {
                 table.cards {
-                    thead { tr { (view.render_headings(&[Column::new("user-name", labels.name), Column::new("", labels.groups), Column::new("", labels.standing), Column::actions(view)])) } }
+                    thead { tr { (view.render_headings(&columns)) } }
                     tbody {
                         @for details in users {
                             @let user = &details.user;
@@ -45,7 +52,7 @@ pub(super) fn render_users_panel(
                     }
                 }
             }
-            @if may_add { (render_add_user_form(view, groups, rejected)) }
+            @if may_add { (render_add_user_form(view, forms, groups)) }
         }
     }
 }
@@ -64,28 +71,22 @@ pub(super) fn render_account_status(
     }
 }
 
-fn render_add_user_form(view: &View, groups: &[Group], rejected: Option<&RejectedForm>) -> Markup {
+fn render_add_user_form(view: &View, forms: PageForms<'_>, groups: &[Group]) -> Markup {
     let labels = &view.messages().permissions;
-    let draft = FormRenderer::new(view, "user", &PermissionsPage::All, rejected);
-    let name = TextInput::with_example("ada").required();
+    let form = forms.form(view, "user");
     let groups = groups.iter().map(|group| (group.id.as_str(), group.name.as_str()));
     let fields = html! {
-        (draft.render_text_input("name", labels.name, &name))
-        (draft.render_password_input("password", labels.password, labels.password_help, "new-password"))
-        (draft.render_password_input("repeated", view.messages().cluster.repeat_password, "", "new-password"))
-        @if groups.len() > 0 { (draft.render_checkboxes("groups", labels.groups, groups, |_| false)) }
+        (form.render_input(Input::new("name", labels.name, "").placeholder("ada").required()))
+        (form.render_password_input("password", labels.password, labels.password_help, "new-password"))
+        (form.render_password_input("repeated", view.messages().cluster.repeat_password, "", "new-password"))
+        @if groups.len() > 0 { (form.render_checkboxes("groups", labels.groups, groups, |_| false)) }
     };
-    draft.render_collapsible_form(labels.add_user, &fields, labels.add_it)
+    form.render_collapsible_form(labels.add_user, &fields, labels.add_it)
 }
 
 /// Builds the confirmation for removing a user.
 pub(super) fn build_removal_confirmation(view: &View, user: &User) -> AccessConfirmation {
     let labels = &view.messages().permissions;
     let title = (labels.remove_title)(&user.name);
-    AccessConfirmation {
-        explanation: html! { p { (labels.remove_means) } },
-        button: title.clone(),
-        title,
-        trial: None,
-    }
+    AccessConfirmation::new(title, html! { p { (labels.remove_means) } })
 }

@@ -25,12 +25,12 @@ pub(super) fn runs(line: &str) -> Vec<Run<'_>> {
     let mut style = Run::default();
     let mut start = 0;
     for (at, _) in line.match_indices(ESCAPE) {
-        let before = style;
-        let Some(rest) =
-            (at >= start).then(|| skip(&line[at + ESCAPE.len()..], &mut style)).flatten()
-        else {
+        // This escape ends a sequence that was already consumed.
+        if at < start {
             continue;
-        };
+        }
+        let before = style;
+        let Some(rest) = consume_sequence(&line[at + ESCAPE.len()..], &mut style) else { continue };
         runs.push(Run { text: &line[start..at], ..before });
         start = line.len() - rest.len();
     }
@@ -40,7 +40,7 @@ pub(super) fn runs(line: &str) -> Vec<Run<'_>> {
 }
 
 /// Applies the sequence at the start of `text`, and returns what follows it, unless it is to be shown.
-fn skip<'t>(text: &'t str, style: &mut Run<'_>) -> Option<&'t str> {
+fn consume_sequence<'t>(text: &'t str, style: &mut Run<'_>) -> Option<&'t str> {
     // A hyperlink (OSC 8) keeps its label, and loses its address.
     if let Some(link) = text.strip_prefix("]8;") {
         let rest = &link[link.find([' ', '\\'])?..];
@@ -77,6 +77,7 @@ fn extended_color(codes: &mut impl Iterator<Item = u8>) -> &'static str {
         (2, red) => [red, next(), next()],
         _ => return "",
     };
+    // The bits of an ANSI color's index are red, green and blue. Set those of the brighter channels.
     let half = channels.into_iter().max().unwrap_or(0) / 2;
     CLASSES[(0..3).map(|at| usize::from(channels[at] > half) << at).sum::<usize>()]
 }

@@ -17,7 +17,7 @@ use peerage_api::monitor::logs::{GetAgentLog, GetGuestLog, LINES_MAX, LogLine, L
 use peerage_server::api::Agent;
 
 use crate::menu::Page;
-use crate::page::with_error_status;
+use crate::page::{try_page, with_error_status};
 use crate::state::guest_url;
 use crate::view::View;
 use crate::widgets::setup::{Need, notice_for_node};
@@ -39,48 +39,22 @@ pub(crate) fn routes() -> Router<Agent> {
 }
 
 async fn show_agent_log(view: View, Path(node): Path<String>) -> Response {
-    let node = match view.find_node(&node) {
-        Ok(node) => node,
-        Err(error) => return view.render_error_page(&error),
-    };
-    let page = view
-        .call(GetAgentLog {
-            node: node.id.clone(),
-            tail: Some(Selection::of(&view).lines_needed()),
-            ..GetAgentLog::default()
-        })
-        .await;
-    let content = html! { (render_heading(&view, &node.name)) (render_log(&view, &page)) };
-    with_error_status(
-        page.as_ref().err(),
-        view.page_with_sidebar(
-            view.messages().tasks.logs,
-            Page::Tasks.guide_topic(),
-            Some(&node.id),
-            &content,
-        ),
-    )
+    let node = try_page!(view, view.find_node(&node));
+    let tail = Some(Selection::of(&view).lines_needed());
+    let page = view.call(GetAgentLog { node: node.id.clone(), tail, ..Default::default() }).await;
+    let title = view.messages().tasks.logs;
+    let response = view.render_node_page(title, Page::Tasks, node, &render_log(&view, &page));
+    with_error_status(page.as_ref().err(), response)
 }
 
 async fn show_guest_log(
     view: View,
     Path((node, engine, key)): Path<(String, Engine, String)>,
 ) -> Response {
-    let guest =
-        match view.load_guest(GetGuest { node: node.clone(), engine, key: key.clone() }).await {
-            Ok(detail) => detail.guest,
-            Err(error) => return view.render_error_page(&error),
-        };
-    let page = view
-        .call(GetGuestLog {
-            node,
-            engine,
-            key,
-            tail: Some(Selection::of(&view).lines_needed()),
-            since: None,
-            after: None,
-        })
-        .await;
+    let request = GetGuest { node: node.clone(), engine, key: key.clone() };
+    let guest = try_page!(view, view.load_guest(request).await).guest;
+    let tail = Some(Selection::of(&view).lines_needed());
+    let page = view.call(GetGuestLog { node, engine, key, tail, since: None, after: None }).await;
     let not_set_up = match guest.engine {
         Engine::Libvirt if page.is_err() => {
             notice_for_node(&view, Need::Logs, &guest.node_id).await
@@ -171,10 +145,6 @@ fn render_lines(view: &View, lines: &[&LogLine]) -> Markup {
             }
         }
     }
-}
-
-fn render_heading(view: &View, name: &str) -> Markup {
-    html! { header.head { div { h1 { (view.messages().tasks.logs) } ul.facts { li { (name) } } } } }
 }
 
 fn render_log(view: &View, page: &ApiResult<LogPage>) -> Markup {

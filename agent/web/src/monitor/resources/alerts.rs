@@ -9,6 +9,7 @@ use peerage_api::monitor::alerts::{AcknowledgeAlert, Alert, AlertLevel, AlertSta
 use peerage_api::text::url_encoded;
 use serde::Deserialize;
 
+use crate::page::try_page;
 use crate::view::View;
 
 #[derive(Deserialize)]
@@ -24,10 +25,8 @@ pub(crate) async fn acknowledge_alert(
     Form(AlertForm { alert, undo }): Form<AlertForm>,
 ) -> Response {
     let page = format!("/nodes/{}/disks", url_encoded(&node, false));
-    match view.call(AcknowledgeAlert { node, alert, undo }).await {
-        Ok(_) => Redirect::to(&page).into_response(),
-        Err(error) => view.render_error_page(&error),
-    }
+    try_page!(view, view.call(AcknowledgeAlert { node, alert, undo }).await);
+    Redirect::to(&page).into_response()
 }
 
 /// Renders the alerts of the node with this ID, if it has any.

@@ -1,6 +1,5 @@
 //! Draws a time series as inline SVG.
 
-use std::fmt::Write;
 use std::time::{Duration, UNIX_EPOCH};
 
 use maud::{Markup, html};
@@ -37,6 +36,14 @@ pub(super) struct Chart<'c> {
     limit: Option<&'c str>,
 }
 
+/// A series as it is drawn.
+struct Line<'l> {
+    label: &'l str,
+    /// Its CSS class: `first`, `second` or `limit`.
+    class: &'static str,
+    values: Vec<Option<f64>>,
+}
+
 /// The vertical axis.
 #[derive(Debug, PartialEq)]
 struct Scale {
@@ -57,14 +64,13 @@ impl Scale {
             Unit::BytesPerSecond => (&["KiB/s", "MiB/s", "GiB/s"], 1024.0, 1.0 / 1024.0),
             Unit::Traffic => (&["kbit/s", "Mbit/s", "Gbit/s"], 1000.0, 8.0 / 1000.0),
         };
+        // Take the largest unit in which the peak is at least 1, and round the peak up from there.
         let at = (1..names.len()).take_while(|at| peak * factor >= base.powi(*at as i32)).count();
         let factor = factor / base.powi(at as i32);
         let peak = (peak * factor).max(1.0);
         let decade = 10f64.powf(peak.log10().floor());
-        let top = [1.0, 2.0, 4.0, 6.0, 8.0]
-            .into_iter()
-            .map(|factor| factor * decade)
-            .find(|top| *top >= peak);
+        let tops = [1.0, 2.0, 4.0, 6.0, 8.0].map(|digit| digit * decade);
+        let top = tops.into_iter().find(|top| *top >= peak);
         Self { unit: names[at], factor, top: top.unwrap_or(10.0 * decade) }
     }
 
@@ -95,10 +101,10 @@ fn paths(values: &[Option<f64>], scale: &Scale) -> (String, String) {
         // Each value stands for a whole step, so the line reaches both of its edges.
         let mut outline = format!("M{start} {:.1}", ys[0]);
         for (at, y) in ys.iter().enumerate() {
-            let _ = write!(outline, "L{}.5 {y:.1}", start + at);
+            outline += &format!("L{}.5 {y:.1}", start + at);
         }
-        let _ = write!(outline, "h.5");
-        let _ = write!(area, "{outline}V100H{start}Z");
+        outline += "h.5";
+        area += &format!("{outline}V100H{start}Z");
         line += &outline;
     }
     (line, area)
@@ -106,8 +112,11 @@ fn paths(values: &[Option<f64>], scale: &Scale) -> (String, String) {
 
 /// Splits values into runs with and without data, each with its position.
 fn runs(values: &[Option<f64>]) -> impl Iterator<Item = (usize, &[Option<f64>])> {
-    let runs = values.chunk_by(|a, b| a.is_some() == b.is_some());
-    runs.scan(0, |next, run| Some((std::mem::replace(next, *next + run.len()), run)))
+    let mut end = 0;
+    values.chunk_by(|a, b| a.is_some() == b.is_some()).map(move |run| {
+        end += run.len();
+        (end - run.len(), run)
+    })
 }
 
 impl<'c> Chart<'c> {
@@ -120,6 +129,20 @@ impl<'c> Chart<'c> {
         Self { title, unit, series, limit }
     }
 
+    /// Returns the first series, and each other one that has data.
+    fn lines(&self, view: &View, history: &UsageHistory, points: usize) -> Vec<Line<'c>> {
+        let series = self.series.iter().copied().zip(["first", "second"]);
+        let limit = self.limit.map(|name| ((view.messages().resources.total, name), "limit"));
+        let mut lines = Vec::new();
+        for ((label, name), class) in series.chain(limit) {
+            let values = series_values(history, name, points);
+            if class == "first" || values.iter().any(Option::is_some) {
+                lines.push(Line { label, class, values });
+            }
+        }
+        lines
+    }
+
     pub(super) fn render(&self, view: &View, history: &UsageHistory, range: Range) -> Markup {
         // An offline node has only its last hour, whichever range is selected.
         let range =
@@ -130,30 +153,21 @@ impl<'c> Chart<'c> {
         // The first minutes of a cluster have a finer step, and as many values as there are.
         if history.step_s < Range::Hour.step_s() {
             let count = history.series.values().map(Vec::len).max().unwrap_or(0);
-            (points, step_s) = (count.clamp(2, POINTS_MAX), history.step_s);
+            points = count.clamp(2, POINTS_MAX);
+            step_s = history.step_s;
         }
-        let series =
-            self.series.iter().zip(["first", "second"]).map(|((label, name), class)| {
-                (*label, class, series_values(history, name, points))
-            });
-        let mut series = Vec::from_iter(series.chain(
-            self.limit.map(|name| (labels.total, "limit", series_values(history, name, points))),
-        ));
-        series.retain(|(_, class, values)| *class == "first" || values.iter().any(Option::is_some));
-        let scale = Scale::new(
-            self.unit,
-            series.iter().filter_map(|line| peak(&line.2)).fold(0.0, f64::max),
-        );
-        let description = (labels.graph)(
-            self.title,
-            &format!("{} {}", scale.format(peak(&series[0].2)), scale.unit),
-        );
+
+        let lines = self.lines(view, history, points);
+        let highest = lines.iter().filter_map(|line| peak(&line.values)).fold(0.0, f64::max);
+        let scale = Scale::new(self.unit, highest);
+        let first_peak = format!("{} {}", scale.format(peak(&lines[0].values)), scale.unit);
+        let description = (labels.graph)(self.title, &first_peak);
         let start_s = history.start_s.min(view.agent.now_ms() / 1000);
         html! {
             figure.chart data-start=(start_s) data-step=(step_s) {
                 figcaption {
                     span { b { (self.title) } " " (scale.unit) " " span data-hovered {} }
-                    @for (label, class, values) in &series {
+                    @for Line { label, class, values } in &lines {
                         span.series.(class) {
                             (label) " "
                             b data-values=(Vec::from_iter(values.iter().map(|value| scale.format(*value))).join(" ")) { (scale.format(values[points - 1])) }
@@ -162,13 +176,13 @@ impl<'c> Chart<'c> {
                 }
                 div.y aria-hidden="true" { @for share in [1.0, 0.5, 0.0] { span { (format_number(scale.top * share)) } } }
                 svg role="img" aria-label=(description) {
-                    @for (start, run) in runs(&series[0].2).filter(|(_, run)| run[0].is_none()) {
+                    @for (start, run) in runs(&lines[0].values).filter(|(_, run)| run[0].is_none()) {
                         rect x=(percent(start, points)) width=(percent(run.len(), points)) height="100%" fill="url(#hatch)" {}
                         @if run.len() as f64 >= LABELLED_GAP * points as f64 { text x=(percent(start + run.len() / 2, points)) y="40%" { (labels.no_data) } }
                     }
                     svg viewBox={ "0 0 " (points) " 100" } preserveAspectRatio="none" {
                         path.rules d={ "M0 0H" (points) "M0 50H" (points) "M0 100H" (points) } {}
-                        @for (_, class, values) in &series {
+                        @for Line { class, values, .. } in &lines {
                             @let (line, area) = paths(values, &scale);
                             @if *class == "first" { path.area d=(area) {} }
                             path.(class) d=(line) {}

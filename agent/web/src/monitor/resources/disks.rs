@@ -9,25 +9,20 @@ use peerage_api::storage::{ListStorage, StorageStatus};
 
 use super::alerts::render_alerts;
 use super::render_storage_graphs;
+use crate::page::try_page;
 use crate::view::View;
 use crate::widgets::gauge::{render_bar, share};
 
 pub(crate) async fn show_disks(view: View, Path(node): Path<String>) -> Response {
-    let host = match view.call(GetHost { node, check_disks: true }).await {
-        Ok(host) => host,
-        Err(error) => return view.render_error_page(&error),
-    };
+    let host = try_page!(view, view.call(GetHost { node, check_disks: true }).await);
     let labels = &view.messages().resources;
     let usage = &host.usage;
     let mut storages: Vec<StorageStatus> = view.visible_items(ListStorage {}).await;
     storages.retain(|storage| {
         storage.nodes.iter().any(|on| on.node == usage.node && on.total.is_some())
     });
-    let graphs = render_storage_graphs(
-        &view,
-        storages.into_iter().map(|storage| (storage.path, usage.node.clone())).collect(),
-    )
-    .await;
+    let measured = storages.into_iter().map(|storage| (storage.path, usage.node.clone()));
+    let graphs = render_storage_graphs(&view, measured.collect()).await;
     let alerts = match host.disks {
         Some(_) => render_alerts(&view, &usage.id).await,
         None => Markup::default(),

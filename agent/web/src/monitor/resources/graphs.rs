@@ -20,13 +20,8 @@ pub(crate) async fn render_cluster_graphs(view: &View) -> Markup {
     };
     let young = view.agent.young_cluster_history().filter(|_| selected_range(view) == Range::Hour);
     let history = young.unwrap_or(history);
-    render_panel_with_step(
-        view,
-        "three",
-        None,
-        history.step_s,
-        &render_host_charts(view, &history, 3),
-    )
+    let charts = render_host_charts(view, &history, 3);
+    render_panel_with_step(view, "three", None, history.step_s, &charts)
 }
 
 pub(crate) async fn render_node_graphs(view: &View, node: &str) -> Markup {
@@ -90,10 +85,8 @@ pub(crate) async fn render_guest_graphs(
 /// Renders a graph for each storage, given as its path and the node that measures it.
 pub(crate) async fn render_storage_graphs(view: &View, storages: Vec<(String, String)>) -> Markup {
     let range = selected_range(view);
-    let charts = storages
-        .into_iter()
-        .take(STORAGES_MAX)
-        .map(|(path, node)| render_storage_chart(view, node, path, range));
+    let storages = storages.into_iter().take(STORAGES_MAX);
+    let charts = storages.map(|(path, node)| render_storage_chart(view, node, path, range));
     let charts = Vec::from_iter(join_all(charts).await.into_iter().flatten());
     html! { @if !charts.is_empty() { (render_panel(view, "three", None, &html! { @for chart in charts { (chart) } })) } }
 }

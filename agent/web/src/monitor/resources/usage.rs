@@ -19,10 +19,9 @@ fn figure(usage: &NodeUsage, name: &str) -> Option<f64> {
 
 /// Returns the used and the total bytes of `memory` or `swap`.
 fn bytes(usage: &NodeUsage, name: &str) -> Option<(u64, u64)> {
-    Some((
-        figure(usage, &format!("{name}_used"))? as u64,
-        figure(usage, &format!("{name}_total"))? as u64,
-    ))
+    let used = figure(usage, &format!("{name}_used"))?;
+    let total = figure(usage, &format!("{name}_total"))?;
+    Some((used as u64, total as u64))
 }
 
 fn root_disk(usage: &NodeUsage) -> Option<&FileSystem> {
@@ -40,17 +39,12 @@ impl ClusterUsage {
         Self(online.map(|usage| (usage.id.clone(), usage)).collect())
     }
 
-    /// Counts this host once. A member that is reached on loopback is on it, as in a demo.
+    /// Counts this host once, however many members run on it.
     fn of_distinct_hosts(&self, view: &View) -> Vec<&NodeUsage> {
-        let (here, elsewhere): (Vec<_>, Vec<_>) = view.current_members().partition(|member| {
-            member.is_self
-                || !member.addresses.is_empty()
-                    && member.addresses.iter().all(|text| is_loopback(text))
-        });
-        let here = here
-            .into_iter()
-            .filter(|member| self.0.contains_key(&member.id))
-            .max_by_key(|member| member.is_self);
+        let (mut here, elsewhere): (Vec<_>, Vec<_>) =
+            view.current_members().partition(|member| is_on_this_host(member));
+        here.retain(|member| self.0.contains_key(&member.id));
+        let here = here.into_iter().max_by_key(|member| member.is_self);
         here.into_iter().chain(elsewhere).filter_map(|member| self.0.get(&member.id)).collect()
     }
 
@@ -63,21 +57,16 @@ impl ClusterUsage {
             cpus.fold((0.0, 0.0), |sum, (used, cpus)| (sum.0 + used * cpus, sum.1 + cpus));
         let may_see_storage =
             view.is_allowed(Privilege::SettingsAudit.on(Resource::Setting("storage")));
-        let storage = match Some(view.agent.total_storage())
-            .filter(|storage| may_see_storage && storage.1 > 0)
-        {
-            Some(total) => (view.messages().shell.storage, total),
-            None => (
-                labels.root_disks,
-                sum_bytes(&hosts, |host| {
-                    root_disk(host)
-                        .map(|disk| (disk.used, disk.used.saturating_add(disk.available)))
-                }),
-            ),
+        let storage = match view.agent.total_storage() {
+            (used, total) if may_see_storage && total > 0 => {
+                (view.messages().shell.storage, (used, total))
+            }
+            _ => (labels.root_disks, sum_bytes(&hosts, root_disk_bytes)),
         };
+        let memory = (labels.memory, sum_bytes(&hosts, |host| bytes(host, "memory")));
         html! {
             @if cpus > 0.0 { (render_tile(labels.cpu, busy / cpus, &format!("{busy:.1}"), &(view.messages().nodes.processors)(cpus as u32))) }
-            @for (title, (used, total)) in [(labels.memory, sum_bytes(&hosts, |host| bytes(host, "memory"))), storage].into_iter().filter(|row| row.1.1 > 0) {
+            @for (title, (used, total)) in [memory, storage].into_iter().filter(|(_, (_, total))| *total > 0) {
                 (render_tile(title, share(used, total), &ByteSize(used).to_binary_units(), &(view.messages().nodes.of_memory)(&ByteSize(total).to_binary_units())))
             }
         }
@@ -121,16 +110,24 @@ impl ClusterUsage {
     }
 }
 
+/// Returns whether a member is this node, or is reached only on loopback, as in a demo.
+fn is_on_this_host(member: &Member) -> bool {
+    let addresses = &member.addresses;
+    member.is_self || (!addresses.is_empty() && addresses.iter().all(|text| is_loopback(text)))
+}
+
+fn root_disk_bytes(usage: &NodeUsage) -> Option<(u64, u64)> {
+    root_disk(usage).map(|disk| (disk.used, disk.used.saturating_add(disk.available)))
+}
+
 fn is_loopback(text: &str) -> bool {
     text.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback())
 }
 
 /// Adds up the used and the total bytes that `read` returns for each host.
 fn sum_bytes(hosts: &[&NodeUsage], read: fn(&NodeUsage) -> Option<(u64, u64)>) -> (u64, u64) {
-    hosts
-        .iter()
-        .filter_map(|host| read(host))
-        .fold((0u64, 0u64), |a, b| (a.0.saturating_add(b.0), a.1.saturating_add(b.1)))
+    let sizes = hosts.iter().filter_map(|host| read(host));
+    sizes.fold((0u64, 0u64), |a, b| (a.0.saturating_add(b.0), a.1.saturating_add(b.1)))
 }
 
 fn render_tile(title: &str, share: f64, value: &str, rest: &str) -> Markup {
@@ -144,11 +141,8 @@ pub(crate) async fn load_host(view: &View, id: &str) -> Option<Host> {
     let host = match view.call(GetHost { node: id.to_owned(), check_disks: false }).await {
         Ok(host) => host,
         Err(_) => {
-            let usage = view
-                .visible_items(ListUsage::default())
-                .await
-                .into_iter()
-                .find(|usage: &NodeUsage| usage.id == id)?;
+            let nodes = view.visible_items(ListUsage::default()).await;
+            let usage = nodes.into_iter().find(|usage: &NodeUsage| usage.id == id)?;
             Host { usage, system: None, disks: None }
         }
     };
@@ -163,16 +157,11 @@ pub(crate) fn render_host_panel(view: &View, Host { usage, system, .. }: &Host) 
         .map(|(load, cpus)| (labels.load)(load, cpus));
     let stalled = figure(usage, "io_pressure").map(|share| (labels.stalled)(share * 100.0));
     let arc = figure(usage, "arc").zip(bytes(usage, "memory")).map(|(arc, (_, total))| {
-        (
-            share(arc as u64, total),
-            format!(
-                "{}{}{}",
-                ByteSize(arc as u64).to_binary_units(),
-                view.messages().shell.comma,
-                labels.reclaimable
-            ),
-        )
+        let size = ByteSize(arc as u64).to_binary_units();
+        let comma = view.messages().shell.comma;
+        (share(arc as u64, total), format!("{size}{comma}{}", labels.reclaimable))
     });
+    // Each row has a label and, if it was measured, a share and a text.
     let rows = [
         (labels.cpu, figure(usage, "cpu").map(|share| (share, load.unwrap_or_default()))),
         (labels.io_wait, figure(usage, "iowait").map(|share| (share, stalled.unwrap_or_default()))),

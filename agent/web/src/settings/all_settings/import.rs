@@ -42,19 +42,20 @@ pub(crate) async fn preview_or_import(
     if let Some(why) = view.denial_reason(Privilege::SettingsModify.on(Resource::Anywhere)) {
         return view.render_error_page(&ApiError::new(ErrorCode::Forbidden, why));
     }
-    let applying = async {
-        let text = text.replace("\r\n", "\n");
-        let read = spawn_blocking(move || parse_detecting_format(&text, "the text")).await;
-        let documents =
-            read.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))??;
-        view.call(ApplyDocuments { documents, dry_run: !seen, ..ApplyDocuments::default() }).await
-    };
-    match applying.await {
+    match import(&view, &text, !seen).await {
         Ok(applied) if seen => {
             render_result_page(&view, view.messages().all_settings.import, applied.changed)
         }
         outcome => render_import_page(&view, &text, Some(outcome)).await,
     }
+}
+
+async fn import(view: &View, text: &str, dry_run: bool) -> ApiResult<Applied> {
+    let text = text.replace("\r\n", "\n");
+    let parsed = spawn_blocking(move || parse_detecting_format(&text, "the text")).await;
+    let documents =
+        parsed.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))??;
+    view.call(ApplyDocuments { documents, dry_run, ..ApplyDocuments::default() }).await
 }
 
 async fn render_import_page(
@@ -64,12 +65,12 @@ async fn render_import_page(
 ) -> Response {
     let labels = &view.messages().all_settings;
     let settings = &view.messages().settings;
-    let error =
-        dry_run_result.as_ref().and_then(|dry_run_result| dry_run_result.as_ref().err()).cloned();
-    let difference =
-        |PlannedChange { path, set, was, .. }| Difference { path, before: was, after: set };
-    let request = match &dry_run_result {
-        Some(Ok(applied)) => ListImpact::of_plan(&read_states(view, None).await, &applied.changes),
+    let (plan, error) = match dry_run_result.transpose() {
+        Ok(plan) => (plan, None),
+        Err(error) => (None, Some(error)),
+    };
+    let request = match &plan {
+        Some(applied) => ListImpact::of_plan(&read_states(view, None).await, &applied.changes),
         _ => None,
     };
     let impact = render_impact(view, request).await;
@@ -79,10 +80,11 @@ async fn render_import_page(
     let save = html! { button.btn.primary name="seen" value="true" { ((settings.save)(view.current_members().count())) } };
     let panels = html! {
         (impact)
-        @if let Some(Ok(Applied { changes, changed, .. })) = dry_run_result {
+        @if let Some(Applied { changes, changed, .. }) = plan {
+            @let differences = Vec::from_iter(changes.into_iter().take(PREVIEW_DOCUMENTS_MAX).map(to_difference));
             form.panel method="post" action=(PATH) {
                 input type="hidden" name="text" value=(text);
-                (render_write_preview(view, &Vec::from_iter(changes.into_iter().take(PREVIEW_DOCUMENTS_MAX).map(difference)), changed, &save))
+                (render_write_preview(view, &differences, changed, &save))
             }
         }
         form.panel method="post" action=(PATH) {
@@ -96,4 +98,8 @@ async fn render_import_page(
         }
     };
     render_all_settings_page(view, labels.import, error.as_ref(), &panels)
+}
+
+fn to_difference(change: PlannedChange) -> Difference {
+    Difference { path: change.path, before: change.was, after: change.set }
 }

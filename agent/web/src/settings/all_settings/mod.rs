@@ -1,22 +1,35 @@
 //! Pages that act on all settings at once: import, rollback, and checks of replication and history.
 
-pub(crate) mod checks;
-pub(crate) mod import;
-pub(crate) mod rollback;
+mod checks;
+mod import;
+mod rollback;
 
+use axum::Router;
 use axum::response::Response;
+use axum::routing::get;
 use maud::{Markup, html};
 use peerage_api::ApiError;
 use peerage_api::settings::Fields;
+use peerage_server::api::Agent;
 
 use crate::menu::Page;
-use crate::page::with_error_status;
+use crate::page::{render_panel, with_error_status};
 use crate::view::View;
 use crate::widgets::value::format_inline;
 
 /// Maximum number of documents in a preview. `FIELDS_CHARS_MAX` limits the characters of each.
 const PREVIEW_DOCUMENTS_MAX: usize = 500;
 const FIELDS_CHARS_MAX: usize = 400;
+
+pub(super) fn routes() -> Router<Agent> {
+    Router::new()
+        .route(import::PATH, get(import::show_import_form).post(import::preview_or_import))
+        .route(
+            rollback::PATH,
+            get(rollback::show_rollback_form).post(rollback::preview_or_roll_back),
+        )
+        .route(checks::PATH, get(checks::show_checks).post(checks::verify_signatures))
+}
 
 /// Renders the panel with links to import, export, roll back and verify the settings.
 pub(crate) fn render_links_panel(view: &View) -> Markup {
@@ -59,11 +72,11 @@ struct Difference {
     after: Fields,
 }
 
-/// Renders the preview of a write to `count` documents: the differences in `first`, followed by the
+/// Renders the preview of a write to `count` documents: the differences in `shown`, followed by the
 /// submit button.
 fn render_write_preview(
     view: &View,
-    first: &[Difference],
+    shown: &[Difference],
     count: usize,
     button: &Markup,
 ) -> Markup {
@@ -73,7 +86,7 @@ fn render_write_preview(
         div.body {
             @if count == 0 { p.soft { (labels.settings.unchanged) } }
             dl.diff {
-                @for Difference { path, before, after } in first {
+                @for Difference { path, before, after } in shown {
                     dt { (path) }
                     dd {
                         @if !before.is_empty() { del { (format_inline(before, FIELDS_CHARS_MAX)) } }
@@ -81,7 +94,7 @@ fn render_write_preview(
                     }
                 }
             }
-            @if count > first.len() { p { ((labels.audit.more)(count - first.len())) } }
+            @if count > shown.len() { p { ((labels.audit.more)(count - shown.len())) } }
         }
         @if count > 0 { div.foot { (button) } }
     }
@@ -90,10 +103,6 @@ fn render_write_preview(
 /// Renders the result page of a write to `count` documents.
 fn render_result_page(view: &View, title: &str, count: usize) -> Response {
     let heading = (view.messages().all_settings.written)(count);
-    render_all_settings_page(
-        view,
-        title,
-        None,
-        &crate::page::render_panel(&heading, &view.render_replication_status()),
-    )
+    let panel = render_panel(&heading, &view.render_replication_status());
+    render_all_settings_page(view, title, None, &panel)
 }

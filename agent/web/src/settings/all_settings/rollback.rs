@@ -44,32 +44,26 @@ pub(crate) async fn preview_or_roll_back(
     view: View,
     Form(submitted): Form<RollbackForm>,
 ) -> Response {
-    let going = async {
-        let at = submitted.at.trim().parse::<Since>().map_err(bad_request)?;
-        // Convert a relative time to an absolute one, which the preview form submits. The rollback
-        // then matches what the preview showed.
-        let at = Since::At(at.ms(view.agent.now_ms()));
-        let request = RevertSettings {
-            at,
-            path: None,
-            dry_run: !submitted.seen,
-            wait: Wait::Local,
-            timeout: None,
-        };
-        ApiResult::Ok((at, view.call(request).await?))
-    };
-    match going.await {
-        Ok((_, went)) if submitted.seen => {
-            render_result_page(&view, view.messages().all_settings.earlier, went.documents.len())
+    match roll_back(&view, &submitted).await {
+        Ok((_, outcome)) if submitted.seen => {
+            render_result_page(&view, view.messages().all_settings.earlier, outcome.documents.len())
         }
-        Ok((at, dry_run_outcome)) => render_rollback_page(
-            &view,
-            &submitted.at,
-            &render_rollback_preview(&view, at, &dry_run_outcome).await,
-            None,
-        ),
+        Ok((at, outcome)) => {
+            let preview = render_rollback_preview(&view, at, &outcome).await;
+            render_rollback_page(&view, &submitted.at, &preview, None)
+        }
         Err(error) => render_rollback_page(&view, &submitted.at, &Markup::default(), Some(&error)),
     }
+}
+
+/// Rolls back, as a dry run until the user has seen the preview. Also returns the time as an
+/// absolute one, which the preview form submits, so that the rollback matches the preview.
+async fn roll_back(view: &View, form: &RollbackForm) -> ApiResult<(Since, RollbackOutcome)> {
+    let at = form.at.trim().parse::<Since>().map_err(bad_request)?;
+    let at = Since::At(at.ms(view.agent.now_ms()));
+    let dry_run = !form.seen;
+    let request = RevertSettings { at, path: None, dry_run, wait: Wait::Local, timeout: None };
+    Ok((at, view.call(request).await?))
 }
 
 fn render_rollback_page(
@@ -91,32 +85,28 @@ fn render_rollback_page(
     render_all_settings_page(view, labels.earlier, error, &panels)
 }
 
-async fn render_rollback_preview(
-    view: &View,
-    at: Since,
-    dry_run_outcome: &RollbackOutcome,
-) -> Markup {
-    let first =
-        &dry_run_outcome.documents[..dry_run_outcome.documents.len().min(PREVIEW_DOCUMENTS_MAX)];
-    let mut now = fetch_reverted_field_values(view, None, first).await;
-    let mut then = fetch_reverted_field_values(view, Some(at), first).await;
-    let first = Vec::from_iter(first.iter().map(|RevertedDocument { path, .. }| Difference {
-        path: path.clone(),
-        before: now.remove(path).unwrap_or_default(),
-        after: then.remove(path).unwrap_or_default(),
-    }));
+async fn render_rollback_preview(view: &View, at: Since, outcome: &RollbackOutcome) -> Markup {
+    let shown = &outcome.documents[..outcome.documents.len().min(PREVIEW_DOCUMENTS_MAX)];
+    let mut current = fetch_reverted_field_values(view, None, shown).await;
+    let mut earlier = fetch_reverted_field_values(view, Some(at), shown).await;
+    let differences =
+        Vec::from_iter(shown.iter().map(|RevertedDocument { path, .. }| Difference {
+            path: path.clone(),
+            before: current.remove(path).unwrap_or_default(),
+            after: earlier.remove(path).unwrap_or_default(),
+        }));
     let button = html! { button.btn.danger.primary name="seen" value="true" { (view.messages().all_settings.go_back) } };
     let request =
         ListImpact::between(&read_states(view, None).await, &read_states(view, Some(at)).await);
     let impact = render_impact(view, request).await;
     html! {
         (impact)
-        @for lost in dry_run_outcome.lost.iter().take(PREVIEW_DOCUMENTS_MAX) {
+        @for lost in outcome.lost.iter().take(PREVIEW_DOCUMENTS_MAX) {
             p { span.s.wrap.stale { span { ((view.messages().audit.lost)(&lost.path, &lost.field)) } } }
         }
         form.panel method="post" action=(PATH) {
             input type="hidden" name="at" value=(at);
-            (render_write_preview(view, &first, dry_run_outcome.documents.len(), &button))
+            (render_write_preview(view, &differences, outcome.documents.len(), &button))
         }
     }
 }

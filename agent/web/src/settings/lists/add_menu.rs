@@ -22,7 +22,7 @@ pub(crate) fn add_url(section: &Section, type_name: Option<&str>) -> String {
 /// Returns the types of a section under headings. Types that no group names form the last one.
 fn group_types(view: &View, section: &Section) -> Vec<(&'static str, Vec<&'static Type>)> {
     let labels = &view.messages().lists;
-    let (groups, rest): (&[_], _) = match section.name {
+    let (groups, last_heading): (&[_], _) = match section.name {
         "storage" => (
             &[
                 (labels.local, "dir lvm lvmthin zfspool btrfs"),
@@ -41,19 +41,22 @@ fn group_types(view: &View, section: &Section) -> Vec<(&'static str, Vec<&'stati
         "acme/plugins" => (&[("HTTP", "standalone webroot proxy")], "DNS"),
         // A certificate is imported with its key, on the command line.
         "certs" => {
-            return vec![("", section.types.iter().filter(|one| one.name != "manual").collect())];
+            return vec![(
+                "",
+                section.types.iter().filter(|of_type| of_type.name != "manual").collect(),
+            )];
         }
         _ => (&[], ""),
     };
-    let mut all = Vec::from_iter(groups.iter().map(|(heading, names)| {
+    let mut grouped = Vec::from_iter(groups.iter().map(|(heading, names)| {
         (*heading, Vec::from_iter(names.split(' ').filter_map(|name| section.of_type(name))))
     }));
-    let others = section.types.iter().filter(|one| {
-        groups.iter().all(|(_, names)| names.split(' ').all(|name| name != one.name))
+    let others = section.types.iter().filter(|of_type| {
+        groups.iter().all(|(_, names)| names.split(' ').all(|name| name != of_type.name))
     });
-    all.push((rest, others.collect()));
-    all.retain(|(_, types)| !types.is_empty());
-    all
+    grouped.push((last_heading, others.collect()));
+    grouped.retain(|(_, types)| !types.is_empty());
+    grouped
 }
 
 /// Renders a link to the form of each type. `query` is appended to their URLs.
@@ -62,10 +65,10 @@ pub(crate) fn render_type_links(view: &View, section: &Section, query: &str) -> 
         @for (heading, types) in group_types(view, section) {
             section {
                 @if !heading.is_empty() { h2 { (heading) } }
-                @for one in types {
-                    a href={ (add_url(section, Some(one.name))) (query) } {
-                        (type_label(view, section, one.name)) " "
-                        small { (view.language.pick(one.help)) @if section.is_type_stored_only(one.name) { (view.messages().settings.stored_only) } }
+                @for of_type in types {
+                    a href={ (add_url(section, Some(of_type.name))) (query) } {
+                        (type_label(view, section, of_type.name)) " "
+                        small { (view.language.pick(of_type.help)) @if section.is_type_stored_only(of_type.name) { (view.messages().settings.stored_only) } }
                     }
                 }
             }
@@ -80,10 +83,9 @@ pub(crate) fn render_add_menu(view: &View, links: &Markup) -> Markup {
 
 /// Renders the Add button of a section, if the user may add to it. `node` is preselected unless empty.
 pub(super) fn render_add_button(view: &View, section: &Section, node: &str) -> Markup {
-    let query = if node.is_empty() {
-        String::new()
-    } else {
-        format!("&nodes={}", url_encoded(node, false))
+    let query = match node {
+        "" => String::new(),
+        node => format!("&nodes={}", url_encoded(node, false)),
     };
     match section.types {
         _ if !view.can_modify_setting(section.name) => Markup::default(),

@@ -14,7 +14,7 @@ use axum::extract::Path;
 use axum::response::Response;
 use axum::routing::get;
 use maud::{Markup, html};
-use peerage_api::settings::{Document, ListDocuments, StampedDocument};
+use peerage_api::settings::{Document, StampedDocument};
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_server::api::Agent;
@@ -27,7 +27,7 @@ use super::change::{fetch_document, render_trial_notice, render_write_confirmati
 use super::network::render_interfaces;
 use crate::menu::Page;
 use crate::monitor::resources::render_storage_graphs;
-use crate::page::with_inline_code;
+use crate::page::{try_page, with_inline_code};
 use crate::view::View;
 use crate::widgets::setup::{FIRST_STORAGE_URL, Need, Survey};
 
@@ -48,41 +48,27 @@ pub(crate) fn routes() -> Router<Agent> {
 
 /// Returns the documents of a section that the user may see.
 pub(crate) async fn load_documents(view: &View, section: &Section) -> Vec<Document> {
-    let mut documents = view
-        .visible_items(ListDocuments {
-            prefix: section.name.to_owned(),
-            ..ListDocuments::default()
-        })
-        .await;
-    documents
-        .retain(|document| Section::of(&document.path).is_some_and(|its| its.name == section.name));
+    let mut documents = view.visible_documents(section.name).await;
+    documents.retain(|document| {
+        Section::of(&document.path).is_some_and(|found| found.name == section.name)
+    });
     documents
 }
 
 async fn show_page(view: View, page: Page) -> Response {
-    let sections = page
-        .sections()
-        .iter()
-        .filter(|name| view.can_read_setting(name))
-        .filter_map(|name| Section::of(name));
-    let sections = Vec::from_iter(sections);
+    let readable = page.sections().iter().filter(|name| view.can_read_setting(name));
+    let sections = Vec::from_iter(readable.filter_map(|name| Section::of(name)));
     if sections.is_empty() {
         let error = ApiError::new(ErrorCode::Forbidden, "you may not read these settings");
-        return view.render_error_page(
-            &error.hint("the page All Settings lists the settings that you may read"),
-        );
+        let hint = "the page All Settings lists the settings that you may read";
+        return view.render_error_page(&error.hint(hint));
     }
     let loads = sections.iter().map(|section| async {
         (load_documents(&view, section).await, Statuses::load(&view, section, None).await)
     });
     let loaded = futures_util::future::join_all(loads).await;
-    let own = view.agent.names().0;
-    let measured = loaded.iter().flat_map(|(documents, statuses)| {
-        documents.iter().filter_map(|document| {
-            Some((document.path.clone(), statuses.measuring_node(&document.path, &own)?))
-        })
-    });
-    let graphs = render_storage_graphs(&view, measured.collect()).await;
+    let graphs = render_graphs(&view, &loaded).await;
+
     let is_single = page.sections().len() == 1;
     let (documents, statuses) = &loaded[0];
     let survey = survey_section(&view, sections[0], documents, statuses).await;
@@ -116,6 +102,19 @@ async fn show_page(view: View, page: Page) -> Response {
     let facts = html! { @if is_single { li { (view.language.pick(sections[0].help)) } } };
     let buttons = html! { @if is_single { (render_add_button(&view, sections[0], "")) } };
     view.render_section_page(page, &facts, &buttons, &content)
+}
+
+/// Renders a graph for each document whose usage a node measures, preferably this node.
+async fn render_graphs(view: &View, loaded: &[(Vec<Document>, Statuses)]) -> Markup {
+    let own_name = view.agent.names().0;
+    let mut measured = Vec::new();
+    for (documents, statuses) in loaded {
+        for Document { path, .. } in documents {
+            measured
+                .extend(statuses.measuring_node(path, &own_name).map(|node| (path.clone(), node)));
+        }
+    }
+    render_storage_graphs(view, measured).await
 }
 
 /// Asks whether the hosts are set up for a section: those on which a document has failed, or all
@@ -164,10 +163,7 @@ pub(crate) async fn nodes_failing_trial(view: &View, document: &StampedDocument)
 /// Shows the network documents that apply to one node.
 async fn show_node_network(view: View, Path(node): Path<String>) -> Response {
     let section = Section::of("network").expect("the section exists");
-    let node = match view.find_node(&node) {
-        Ok(node) => node,
-        Err(error) => return view.render_error_page(&error),
-    };
+    let node = try_page!(view, view.find_node(&node));
     let mut documents = load_documents(&view, section).await;
     let statuses = Statuses::load(&view, section, Some(&node.name)).await;
     documents.retain(|document| !statuses.of(&document.path).is_empty());

@@ -3,16 +3,35 @@
 use maud::{Markup, html};
 use peerage_api::settings::Document;
 use peerage_settings::{FieldGroup, Section};
-use serde_json::Value;
 
 use super::status::{self, Statuses};
 use crate::settings::{document_url, render_row_buttons};
 use crate::view::View;
-use crate::widgets::form::{describe_value, field_label};
+use crate::widgets::form::{describe_default, describe_value, field_label};
 use crate::widgets::value::truncate;
 
 /// Maximum number of characters shown of a value.
 const VALUE_CHARS_MAX: usize = 120;
+
+/// Renders the label of a field, as a link to its input if the user may edit it.
+pub(super) fn render_field_heading(view: &View, section: &Section, field: &str) -> Markup {
+    let label = field_label(view, Some(section), None, field);
+    html! {
+        th scope="row" {
+            @if view.can_modify_setting(section.name) { a href={ (document_url(section.name)) "?field=" (field) } { (label) } }
+            @else { (label) }
+        }
+    }
+}
+
+/// Returns whether a field of `options` belongs on the panel of alert thresholds instead.
+pub(super) fn is_alert_field(name: &str) -> bool {
+    name.starts_with("alert-")
+}
+
+fn first_line(text: &str) -> String {
+    truncate(text.lines().next().unwrap_or_default(), VALUE_CHARS_MAX)
+}
 
 /// Renders the essential fields, and the others that are set.
 pub(super) fn render_singleton(
@@ -28,10 +47,9 @@ pub(super) fn render_singleton(
     // Without a document, `hosts` and `time` change nothing, so their defaults do not apply.
     let is_active = document.is_some() || path == "options";
     rules.retain(|rule| {
-        is_active
-            && (value_of(rule.name).is_some()
-                || section.field_group(None, rule) == FieldGroup::Essential
-                    && !super::thresholds::is_alert_field(rule.name))
+        let is_essential = section.field_group(None, rule) == FieldGroup::Essential;
+        let is_alert = is_alert_field(rule.name);
+        is_active && (value_of(rule.name).is_some() || (is_essential && !is_alert))
     });
     html! {
         header.ruled {
@@ -51,14 +69,12 @@ pub(super) fn render_singleton(
             table.list.values {
                 tbody {
                     @for rule in rules {
-                        @let label = field_label(view, Some(section), None, rule.name);
-                        @let describe = |value: &Value| truncate(describe_value(view, Some(section), rule.name, value).lines().next().unwrap_or_default(), VALUE_CHARS_MAX);
                         tr data-key=(rule.name) {
-                            th scope="row" { @if view.can_modify_setting(path) { a href={ (document_url(path)) "?field=" (rule.name) } { (label) } } @else { (label) } }
+                            (render_field_heading(view, section, rule.name))
                             td.break {
                                 @match (value_of(rule.name), rule.default) {
-                                    (Some(value), _) => (describe(value)),
-                                    (None, Some(default)) => span.soft { ((labels.default)(&describe(&default.parse::<bool>().map_or(default.into(), Value::from)))) },
+                                    (Some(value), _) => (first_line(&describe_value(view, Some(section), rule.name, value))),
+                                    (None, Some(default)) => span.soft { ((labels.default)(&first_line(&describe_default(view, section, rule.name, default)))) },
                                     (None, None) => span.soft { (labels.not_set) },
                                 }
                                 @if section.is_field_stored_only(None, rule.name) { span.soft { (view.messages().settings.stored_only) } }

@@ -29,49 +29,39 @@ pub(super) struct NodeStatus {
 pub(super) struct Statuses(BTreeMap<String, Vec<NodeStatus>>);
 
 impl Statuses {
-    /// Asks the nodes, or only `node`. Storage has a report of its own, which includes the usage.
+    /// Asks the nodes, or only `node`.
     pub(super) async fn load(view: &View, section: &Section, node: Option<&str>) -> Self {
-        // The options are in effect as soon as a node has them.
-        if section.name == "options" {
-            return Self(BTreeMap::new());
-        }
-        if section.name != "storage" {
-            let documents = view
-                .visible_items(ListSectionStatus {
-                    section: section.name.to_owned(),
-                    node: node.map(str::to_owned),
-                })
-                .await;
-            return Self(BTreeMap::from_iter(documents.into_iter().map(|document| {
-                let nodes = document.nodes.into_iter().map(|status| NodeStatus {
-                    node: status.node,
-                    state: status.state,
-                    reason: status.reason,
-                    usage: None,
-                });
-                (document.path, nodes.collect())
-            })));
-        }
-        Self(BTreeMap::from_iter(view.visible_items(ListStorage {}).await.into_iter().map(
-            |storage| {
-                let nodes = storage.nodes.into_iter().map(|status| {
-                    let state = match status.state {
-                        StorageState::Active => DocumentState::Active,
-                        StorageState::Pending => DocumentState::Pending,
-                        StorageState::Failed => DocumentState::Failed,
-                        StorageState::Disabled => DocumentState::Disabled,
-                        _ => DocumentState::Unknown,
-                    };
-                    NodeStatus {
+        let mut statuses = BTreeMap::new();
+        match section.name {
+            // The options are in effect as soon as a node has them.
+            "options" => {}
+            // Storage has a report of its own, which includes the usage.
+            "storage" => {
+                for storage in view.visible_items(ListStorage {}).await {
+                    let nodes = storage.nodes.into_iter().map(|status| NodeStatus {
                         node: status.node,
-                        state,
+                        state: to_document_state(&status.state),
                         reason: status.reason,
                         usage: status.used.zip(status.total),
-                    }
-                });
-                (storage.path, nodes.collect())
-            },
-        )))
+                    });
+                    statuses.insert(storage.path, nodes.collect());
+                }
+            }
+            name => {
+                let node = node.map(str::to_owned);
+                let request = ListSectionStatus { section: name.to_owned(), node };
+                for document in view.visible_items(request).await {
+                    let nodes = document.nodes.into_iter().map(|status| NodeStatus {
+                        node: status.node,
+                        state: status.state,
+                        reason: status.reason,
+                        usage: None,
+                    });
+                    statuses.insert(document.path, nodes.collect());
+                }
+            }
+        }
+        Self(statuses)
     }
 
     /// Returns a node that reports the usage of a storage: `preferred`, or else the first.
@@ -91,6 +81,16 @@ impl Statuses {
 
     pub(super) fn of(&self, path: &str) -> &[NodeStatus] {
         self.0.get(path).map_or(&[], Vec::as_slice)
+    }
+}
+
+fn to_document_state(state: &StorageState) -> DocumentState {
+    match state {
+        StorageState::Active => DocumentState::Active,
+        StorageState::Pending => DocumentState::Pending,
+        StorageState::Failed => DocumentState::Failed,
+        StorageState::Disabled => DocumentState::Disabled,
+        _ => DocumentState::Unknown,
     }
 }
 
@@ -120,11 +120,9 @@ impl NodeStatus {
     }
 
     fn is_offline(&self, view: &View) -> bool {
+        let mut nodes = view.permitted_nodes().iter();
         self.state == DocumentState::Unknown
-            && view
-                .permitted_nodes()
-                .iter()
-                .any(|member| member.name == self.node && member.state == MemberState::Down)
+            && nodes.any(|node| node.name == self.node && node.state == MemberState::Down)
     }
 }
 

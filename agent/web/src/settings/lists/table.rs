@@ -77,9 +77,9 @@ pub(super) fn render_documents(
         };
     }
     let rows = ordered_rows(view, section, documents, statuses);
-    let node_columns = Some(view.permitted_nodes())
-        .filter(|nodes| view.current_path() == "/network" && nodes.len() <= NODE_COLUMNS_MAX)
-        .unwrap_or_default();
+    let nodes = view.permitted_nodes();
+    let has_node_columns = view.current_path() == "/network" && nodes.len() <= NODE_COLUMNS_MAX;
+    let node_columns = if has_node_columns { nodes } else { &[] };
     let mut columns = vec![Column::new("id", view.messages().forms.id)];
     columns.extend((!section.types.is_empty()).then(|| Column::new("type", labels.kind)));
     columns.push(Column::new("", labels.details));
@@ -136,21 +136,12 @@ fn ordered_rows<'r>(
     );
     let mut rows = Vec::from_iter(documents.iter().map(|document| {
         let id = section.id_in(&document.path).unwrap_or_default();
-        let row = Row {
-            document,
-            id,
-            nodes: statuses.of(&document.path),
-            depth: 0,
-            lacks_matcher: false,
-        };
         let is_enabled = document.fields.get("disable") != Some(&Value::Bool(true));
-        Row {
-            lacks_matcher: section.name == "notify"
-                && is_enabled
-                && row.is_target()
-                && targets.iter().all(|target| *target != id),
-            ..row
-        }
+        let lacks_matcher = section.name == "notify"
+            && is_enabled
+            && TestTarget::is_target(&document.path, document.fields.get(TYPE))
+            && targets.iter().all(|target| *target != id);
+        Row { document, id, nodes: statuses.of(&document.path), depth: 0, lacks_matcher }
     }));
     rows.sort_by_cached_key(|row| {
         Vec::from_iter(ancestry(documents, row.id).into_iter().rev().map(SortKey::text))

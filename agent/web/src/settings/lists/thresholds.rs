@@ -6,14 +6,9 @@ use peerage_settings::Section;
 use serde_json::Value;
 
 use super::load_documents;
-use crate::settings::document_url;
+use super::singleton::{is_alert_field, render_field_heading};
 use crate::view::View;
-use crate::widgets::form::{describe_value, field_label};
-
-/// Returns whether a field of `options` belongs on this panel.
-pub(super) fn is_alert_field(name: &str) -> bool {
-    name.starts_with("alert-")
-}
+use crate::widgets::form::describe_value;
 
 /// Renders what is in effect, whether it was set or is the default.
 pub(super) async fn render_thresholds(view: &View) -> Markup {
@@ -24,21 +19,17 @@ pub(super) async fn render_thresholds(view: &View) -> Markup {
     };
     let labels = &view.messages().resources;
     let forms = &view.messages().forms;
-    let fields = load_documents(view, section)
-        .await
-        .pop()
-        .map(|document| document.fields)
-        .unwrap_or_default();
+    let options = load_documents(view, section).await.pop();
+    let fields = options.map(|document| document.fields).unwrap_or_default();
     html! {
         section.panel #thresholds {
             header.ruled { h2 { (labels.thresholds) } }
             table.list.values { tbody {
                 @for rule in section.form_fields(None).into_iter().filter(|rule| is_alert_field(rule.name)) {
-                    @let label = field_label(view, Some(section), None, rule.name);
                     @let value = fields.get(rule.name);
                     @let text = describe_alert_field(view, section, rule.name, value);
                     tr data-key=(rule.name) {
-                        th scope="row" { @if view.can_modify_setting(section.name) { a href={ (document_url(section.name)) "?field=" (rule.name) } { (label) } } @else { (label) } }
+                        (render_field_heading(view, section, rule.name))
                         td.break { @match value { Some(_) => (text), None => span.soft { ((forms.default)(&text)) } } }
                     }
                 }

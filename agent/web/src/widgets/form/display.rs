@@ -49,13 +49,11 @@ pub(crate) fn describe_value(
             (labels.pem)(text.matches("-----BEGIN").count())
         }
         Value::String(text) => {
-            let label = section.and_then(|section| {
-                if name == TYPE {
-                    section.type_label(text)
-                } else {
-                    section.choice_label(name, text)
-                }
-            });
+            let label = match section {
+                Some(section) if name == TYPE => section.type_label(text),
+                Some(section) => section.choice_label(name, text),
+                None => None,
+            };
             label.map_or(text.as_str(), |label| view.language.pick(label)).to_owned()
         }
         Value::Array(items) => {
@@ -78,19 +76,15 @@ pub(crate) fn describe_value(
     }
 }
 
-/// Returns the label and the description of a field of the document at `path`.
-pub(crate) fn describe_field(
+/// Describes the default of a field, which the schema gives as text.
+pub(crate) fn describe_default(
     view: &View,
-    path: &str,
-    type_name: Option<&str>,
+    section: &Section,
     name: &str,
-    value: &Value,
-) -> (String, String) {
-    let section = Section::of(path);
-    (
-        field_label(view, section, type_name, name).to_owned(),
-        describe_value(view, section, name, value),
-    )
+    default: &str,
+) -> String {
+    let value = default.parse::<bool>().map_or(default.into(), Value::from);
+    describe_value(view, Some(section), name, &value)
 }
 
 /// Renders the essential fields of a document for a list, except those in `skipped`.
@@ -101,6 +95,7 @@ pub(crate) fn render_summary(view: &View, path: &str, fields: &Fields, skipped: 
     if let Some(section) = section {
         let mut rules = section.form_fields(type_name);
         rules.retain(|rule| section.field_group(type_name, rule) != FieldGroup::Managed);
+        // The type comes first, then the fields in the order of the form.
         names.sort_by_key(|name| {
             (*name != TYPE, rules.iter().position(|rule| rule.name == *name).unwrap_or(usize::MAX))
         });
@@ -120,8 +115,8 @@ pub(crate) fn render_summary(view: &View, path: &str, fields: &Fields, skipped: 
     html! {
         ul.pairs data-mark {
             @for name in names.iter().take(SUMMARY_FIELDS_MAX) {
-                @let (label, value) = describe_field(view, path, type_name, name, &fields[*name]);
-                li { span { (label) } " " (truncate(value.lines().next().unwrap_or_default(), SUMMARY_CHARS_MAX)) }
+                @let value = describe_value(view, section, name, &fields[*name]);
+                li { span { (field_label(view, section, type_name, name)) } " " (truncate(value.lines().next().unwrap_or_default(), SUMMARY_CHARS_MAX)) }
             }
             @if names.len() > SUMMARY_FIELDS_MAX { li { "…" } }
         }

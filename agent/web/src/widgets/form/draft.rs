@@ -41,6 +41,14 @@ impl Changes {
         if self.contains(field) { self.set.get(field) } else { current.get(field) }
     }
 
+    /// Returns the fields of a document once these changes are applied to it.
+    pub(crate) fn applied_to(&self, current: &Fields) -> Fields {
+        let mut fields = current.clone();
+        fields.retain(|name, _| !self.unset.contains(name));
+        fields.extend(self.set.clone());
+        fields
+    }
+
     pub(super) fn contains(&self, field: &str) -> bool {
         self.set.contains_key(field) || self.unset.iter().any(|name| name == field)
     }
@@ -67,7 +75,8 @@ impl Draft {
         type_name: Option<&str>,
         suggestions: &[(String, String)],
     ) -> Self {
-        let type_name = type_name.and_then(|name| section.of_type(name)).map(|one| one.name);
+        let type_name =
+            type_name.and_then(|name| section.of_type(name)).map(|of_type| of_type.name);
         let mut draft = Self {
             section,
             type_name,
@@ -92,14 +101,14 @@ impl Draft {
     /// Starts to edit a stored document.
     pub(crate) fn editing(section: &'static Section, id: &str, fields: &Fields) -> Self {
         let mut draft = Self::blank(section, fields.get(TYPE).and_then(Value::as_str), &[]);
-        (draft.id, draft.is_new) = (id.to_owned(), false);
-        for (rule, value) in
-            draft.rules().into_iter().filter_map(|rule| Some((rule, fields.get(rule.name)?)))
-        {
+        draft.id = id.to_owned();
+        draft.is_new = false;
+        for rule in draft.rules() {
+            let Some(value) = fields.get(rule.name) else { continue };
             if !is_secret(rule, value) {
                 draft.inputs.encode(rule.name, rule, value);
             }
-            draft.stored.insert(rule.name.to_owned(), comparable(rule, value));
+            draft.stored.insert(rule.name.to_owned(), without_secret(rule, value));
         }
         draft
     }
@@ -113,12 +122,12 @@ impl Draft {
         draft.id = first_value(pairs, "_id").unwrap_or_default().to_owned();
         draft.is_new = first_value(pairs, "_new").is_some();
         for (name, text) in pairs {
-            match name.strip_prefix(STORED) {
-                Some(field) => draft
-                    .stored
-                    .extend(serde_json::from_str(text).map(|value| (field.to_owned(), value))),
-                None if ["_id", "_type", "_new", "_do", "_row"].contains(&&**name) => {}
-                None => draft.inputs.push(name, text),
+            if let Some(field) = name.strip_prefix(STORED) {
+                if let Ok(value) = serde_json::from_str(text) {
+                    draft.stored.insert(field.to_owned(), value);
+                }
+            } else if !["_id", "_type", "_new", "_do", "_row"].contains(&name.as_str()) {
+                draft.inputs.push(name, text);
             }
         }
         draft.focus = first_value(pairs, "_row").map(str::to_owned);
@@ -136,10 +145,15 @@ impl Draft {
     /// Adds an empty row to the focused list, for a browser without script.
     fn add_row(&mut self) {
         let Some(name) = self.focus.clone() else { return };
-        for column in self.rule_at(&name).map(|rule| column_names(&name, rule)).unwrap_or_default()
-        {
+        let Some(rule) = self.rule_at(&name) else { return };
+        for column in column_names(&name, rule) {
             self.inputs.push(&column, "");
         }
+    }
+
+    /// Returns whether the form adds a document with an ID, which the user enters.
+    pub(super) fn has_id_input(&self) -> bool {
+        self.is_new && self.section.id.is_some()
     }
 
     /// Returns the path of the document.
@@ -173,36 +187,39 @@ impl Draft {
 
     /// Returns whether the stored value of a field is a secret, which the form does not show.
     pub(super) fn has_stored_secret(&self, rule: &Rule) -> bool {
-        self.stored.get(rule.name).is_some_and(|value| is_placeholder(rule, value))
+        self.stored.get(rule.name).is_some_and(|value| rule.secret || value.is_null())
+    }
+
+    /// Returns whether the inputs of a field differ from those with which the form was opened.
+    fn is_edited(&self, rule: &Rule) -> bool {
+        let mut initial = Inputs::default();
+        if let Some(value) = self.stored.get(rule.name)
+            && !self.has_stored_secret(rule)
+        {
+            initial.encode(rule.name, rule, value);
+        }
+        let is_cleared = self.inputs.last(&format!("{CLEAR}{}", rule.name)).is_some();
+        is_cleared || self.inputs.decode(rule.name, rule) != initial.decode(rule.name, rule)
     }
 
     /// Returns the fields that the user changed, in their stored spelling.
     pub(crate) fn changes(&self, current: &Fields) -> Changes {
         let mut changes = Changes::default();
-        for rule in self.rules() {
-            let mut before = Inputs::default();
-            if let Some(value) =
-                self.stored.get(rule.name).filter(|_| !self.has_stored_secret(rule))
+        for rule in self.rules().into_iter().filter(|rule| self.is_edited(rule)) {
+            let Some(mut value) = self.inputs.decode(rule.name, rule) else {
+                changes.unset.push(rule.name.to_owned());
+                continue;
+            };
+            // Browsers do not preserve line endings.
+            let stored_text = self.stored.get(rule.name).and_then(Value::as_str);
+            if let Value::String(text) = &mut value
+                && stored_text.is_some_and(|stored| stored.contains("\r\n"))
             {
-                before.encode(rule.name, rule, value);
+                *text = text.replace('\n', "\r\n");
             }
-            let is_cleared = self.inputs.last(&format!("{CLEAR}{}", rule.name)).is_some();
-            match self.inputs.decode(rule.name, rule) {
-                value if value == before.decode(rule.name, rule) && !is_cleared => {}
-                // Browsers do not preserve line endings.
-                Some(Value::String(text))
-                    if self
-                        .stored
-                        .get(rule.name)
-                        .and_then(Value::as_str)
-                        .is_some_and(|text| text.contains("\r\n")) =>
-                {
-                    changes.set.insert(rule.name.to_owned(), text.replace('\n', "\r\n").into());
-                }
-                Some(value) => drop(changes.set.insert(rule.name.to_owned(), value)),
-                None => changes.unset.push(rule.name.to_owned()),
-            }
+            changes.set.insert(rule.name.to_owned(), value);
         }
+
         // A document without fields does not exist, but `hosts` has an effect with only its defaults.
         if self.section.name == "hosts"
             && changes.set.is_empty()
@@ -214,15 +231,14 @@ impl Draft {
         if self.is_new {
             changes.set.extend(self.type_name.map(|name| (TYPE.to_owned(), name.into())));
         }
-        let current = current.iter().map(|(name, value)| (name.as_str(), value)).collect();
-        normalize_fields(&self.path(), &current, &mut changes.set);
+        normalize_fields(&self.path(), &borrow_fields(current), &mut changes.set);
         changes
     }
 
     /// Returns whether someone else has written this field since the form was opened.
     pub(super) fn is_overtaken(&self, rule: &Rule, current: &Fields) -> bool {
         self.stored.get(rule.name).cloned()
-            != current.get(rule.name).map(|value| comparable(rule, value))
+            != current.get(rule.name).map(|value| without_secret(rule, value))
     }
 
     /// Returns whether someone else has written any of the changed fields.
@@ -236,11 +252,16 @@ impl Draft {
     pub(super) fn rebase(&mut self, changes: &Changes, current: &Fields) {
         for rule in self.rules().into_iter().filter(|rule| changes.contains(rule.name)) {
             self.stored.remove(rule.name);
-            self.stored.extend(
-                current.get(rule.name).map(|value| (rule.name.to_owned(), comparable(rule, value))),
-            );
+            if let Some(value) = current.get(rule.name) {
+                self.stored.insert(rule.name.to_owned(), without_secret(rule, value));
+            }
         }
     }
+}
+
+/// Converts fields to the form that the schema's functions take.
+pub(super) fn borrow_fields(fields: &Fields) -> peerage_settings::Fields<'_> {
+    fields.iter().map(|(name, value)| (name.as_str(), value)).collect()
 }
 
 fn first_value<'p>(pairs: &'p [(String, String)], name: &str) -> Option<&'p str> {
@@ -252,12 +273,8 @@ fn is_secret(rule: &Rule, value: &Value) -> bool {
 }
 
 /// Returns a value as the form keeps it. Secrets are replaced with a placeholder.
-fn comparable(rule: &Rule, value: &Value) -> Value {
+fn without_secret(rule: &Rule, value: &Value) -> Value {
     if is_secret(rule, value) { Value::Null } else { value.clone() }
-}
-
-fn is_placeholder(rule: &Rule, value: &Value) -> bool {
-    rule.secret || value.is_null()
 }
 
 #[cfg(test)]

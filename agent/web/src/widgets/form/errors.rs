@@ -6,7 +6,7 @@ use peerage_datacenter::validation::find_problems;
 use peerage_settings::{FieldProblem, Kind, Violation, ViolationKind, Widget};
 use serde_json::Value;
 
-use super::draft::{Changes, Draft};
+use super::draft::{Changes, Draft, borrow_fields};
 use crate::view::View;
 
 /// The name of the input for a new document's ID.
@@ -41,7 +41,7 @@ impl FormErrors {
     pub(crate) fn check(view: &View, draft: &Draft, changes: &Changes, current: &Fields) -> Self {
         let labels = &view.messages().forms;
         let mut errors = Self::default();
-        if draft.is_new && draft.section.id.is_some() && !current.is_empty() {
+        if draft.has_id_input() && !current.is_empty() {
             errors.add(ID, (labels.id_taken)(&draft.id));
             return errors;
         }
@@ -54,24 +54,22 @@ impl FormErrors {
                 errors.add(rule.name, labels.bad_keys.to_owned());
             }
         }
-        let before: peerage_settings::Fields =
-            current.iter().map(|(name, value)| (name.as_str(), value)).collect();
-        let mut after = before.clone();
-        after.retain(|name, _| !changes.contains(name));
-        after.extend(changes.set.iter().map(|(name, value)| (name.as_str(), value)));
+        let after = changes.applied_to(current);
+        let after = borrow_fields(&after);
         // A new document without any field would otherwise pass for a removal.
-        let violations = match draft.is_new && draft.section.id.is_some() {
+        let violations = match draft.has_id_input() {
             true => peerage_settings::section_violations(&draft.path(), &after),
-            false => peerage_settings::new_violations(&draft.path(), &before, &after),
+            false => {
+                peerage_settings::new_violations(&draft.path(), &borrow_fields(current), &after)
+            }
         };
         let is_id_wrong = violations.iter().any(|violation| violation.place.is_empty());
+        let is_default_path =
+            draft.inputs.last("path").is_none_or(str::is_empty) && changes.set.contains_key("path");
         for violation in violations {
-            // The default mount point contains the ID.
-            if !(is_id_wrong
-                && violation.place == "path"
-                && draft.inputs.last("path").is_none_or(str::is_empty)
-                && changes.set.contains_key("path"))
-            {
+            // The default mount point contains the ID, so its error would only repeat the ID's.
+            let repeats_id_error = is_id_wrong && is_default_path && violation.place == "path";
+            if !repeats_id_error {
                 errors.add_violation(view, draft, &violation);
             }
         }
@@ -102,31 +100,31 @@ impl FormErrors {
 
     /// Returns the error that determines the HTTP status.
     pub(super) fn status(&self) -> Option<ApiError> {
-        let invalid =
-            || (!self.fields.is_empty()).then(|| ApiError::new(ErrorCode::BadRequest, ""));
-        self.general.clone().or_else(invalid)
+        if self.general.is_none() && !self.fields.is_empty() {
+            return Some(ApiError::new(ErrorCode::BadRequest, ""));
+        }
+        self.general.clone()
     }
 
     pub(super) fn add(&mut self, name: &str, text: String) {
         self.fields.push(FieldError { name: name.to_owned(), text: ErrorText::Localized(text) });
     }
 
+    fn add_message(&mut self, name: &str, message: String) {
+        self.fields.push(FieldError { name: name.to_owned(), text: ErrorText::Message(message) });
+    }
+
     fn add_api_error(&mut self, draft: &Draft, rejection: ApiError) {
-        let has_id_input = draft.is_new && draft.section.id.is_some();
         let name = match rejection.field.as_deref() {
             Some(field) if draft.rules().into_iter().any(|rule| rule.name == field) => field,
-            Some("name") if has_id_input => ID,
+            Some("name") if draft.has_id_input() => ID,
             _ => {
                 self.general = Some(rejection);
                 return;
             }
         };
         // The form already shows the path.
-        let message = rejection.message_without_path(&draft.path());
-        self.fields.push(FieldError {
-            name: name.to_owned(),
-            text: ErrorText::Message(message.to_owned()),
-        });
+        self.add_message(name, rejection.message_without_path(&draft.path()).to_owned());
     }
 
     fn add_violation(&mut self, view: &View, draft: &Draft, violation: &Violation) {
@@ -160,10 +158,7 @@ impl FormErrors {
             }
             ViolationKind::Value { .. } | ViolationKind::Missing { .. } => self.add(name, remedy),
             ViolationKind::Twice { value } => self.add(name, (labels.twice)(value)),
-            _ => self.fields.push(FieldError {
-                name: name.to_owned(),
-                text: ErrorText::Message(violation.to_string()),
-            }),
+            _ => self.add_message(name, violation.to_string()),
         }
     }
 }

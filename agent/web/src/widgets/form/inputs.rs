@@ -32,35 +32,45 @@ impl Inputs {
     pub(super) fn rows(&self, names: &[String]) -> Vec<Vec<&str>> {
         let columns = Vec::from_iter(names.iter().map(|name| self.all(name)));
         let count = columns.iter().map(Vec::len).max().unwrap_or_default();
-        (0..count)
-            .map(|at| {
-                columns.iter().map(|cells| cells.get(at).copied().unwrap_or_default()).collect()
-            })
-            .collect()
+        let mut rows = Vec::new();
+        for at in 0..count {
+            rows.push(
+                columns.iter().map(|cells| cells.get(at).copied().unwrap_or_default()).collect(),
+            );
+        }
+        rows
+    }
+
+    /// Returns the rows of a list or map in which the user has typed anything.
+    fn filled_rows(&self, name: &str, rule: &Rule) -> Vec<Vec<&str>> {
+        let mut rows = self.rows(&column_names(name, rule));
+        rows.retain(|row| row.iter().any(|cell| !cell.trim().is_empty()));
+        rows
     }
 
     /// Adds the inputs that show `value`.
     pub(super) fn encode(&mut self, name: &str, rule: &Rule, value: &Value) {
         match (rule.kind, value) {
             (Kind::Group(rules), Value::Object(fields)) => {
-                for (inner, value) in
-                    rules.iter().filter_map(|rule| Some((rule, fields.get(rule.name)?)))
-                {
+                for inner in rules {
+                    let Some(value) = fields.get(inner.name) else { continue };
                     self.encode(&format!("{name}.{}", inner.name), inner, value);
                 }
             }
             (Kind::List(Kind::Group(rules)), Value::Array(items)) => {
-                for (item, inner) in
-                    items.iter().flat_map(|item| rules.iter().map(move |rule| (item, rule)))
-                {
-                    self.push(&format!("{name}.{}", inner.name), &to_text(&item[inner.name]));
+                for item in items {
+                    for inner in *rules {
+                        self.push(&format!("{name}.{}", inner.name), &to_text(&item[inner.name]));
+                    }
                 }
             }
             (Kind::List(_), Value::Array(items)) => {
                 if rule.widget() == Widget::NodePicker {
                     self.push(&format!("{SCOPE}{name}"), "some");
                 }
-                items.iter().for_each(|item| self.push(name, &to_text(item)));
+                for item in items {
+                    self.push(name, &to_text(item));
+                }
             }
             (Kind::Named(_), Value::Object(entries)) => {
                 for (key, value) in entries {
@@ -74,12 +84,6 @@ impl Inputs {
 
     /// Returns the value of a field, or `None` if its inputs are empty or show the default.
     pub(super) fn decode(&self, name: &str, rule: &Rule) -> Option<Value> {
-        let object = |entries: Map<String, Value>| (!entries.is_empty()).then(|| entries.into());
-        let list = |items: Vec<Value>| (!items.is_empty()).then(|| items.into());
-        let rows = || {
-            let rows = self.rows(&column_names(name, rule)).into_iter();
-            rows.filter(|row| row.iter().any(|cell| !cell.trim().is_empty()))
-        };
         match (rule.widget(), rule.kind) {
             (Widget::Checkbox, _) => {
                 self.last(name).filter(|text| Some(*text) != rule.default).map(Value::from)
@@ -88,33 +92,21 @@ impl Inputs {
             (Widget::NodePicker | Widget::Checkboxes, _) => {
                 let mut chosen = self.all(name);
                 chosen.sort_unstable();
-                let chosen = Vec::from_iter(chosen.into_iter().map(Value::from));
-                if rule.widget() == Widget::NodePicker { Some(chosen.into()) } else { list(chosen) }
+                // An empty selection of nodes is kept, so that validation reports it.
+                let is_set = !chosen.is_empty() || rule.widget() == Widget::NodePicker;
+                is_set.then(|| chosen.into())
             }
             (_, Kind::Group(rules)) => {
-                let field = |inner: &Rule| {
-                    Some((
-                        inner.name.to_owned(),
-                        self.decode(&format!("{name}.{}", inner.name), inner)?,
-                    ))
-                };
-                object(rules.iter().filter_map(field).collect())
+                let mut fields = Map::new();
+                for inner in rules {
+                    if let Some(value) = self.decode(&format!("{name}.{}", inner.name), inner) {
+                        fields.insert(inner.name.to_owned(), value);
+                    }
+                }
+                (!fields.is_empty()).then(|| fields.into())
             }
-            (_, Kind::List(Kind::Group(rules))) => {
-                let item = |row: Vec<&str>| {
-                    Value::from_iter(
-                        rules
-                            .iter()
-                            .map(|rule| rule.name)
-                            .zip(row)
-                            .filter(|(_, cell)| !cell.is_empty()),
-                    )
-                };
-                list(rows().map(item).collect())
-            }
-            (_, Kind::List(_)) => list(rows().map(|row| row[0].into()).collect()),
-            (_, Kind::Named(_)) => {
-                object(rows().map(|row| (row[0].trim().to_owned(), row[1].into())).collect())
+            (_, Kind::List(_) | Kind::Named(_)) => {
+                decode_rows(rule.kind, self.filled_rows(name, rule))
             }
             _ => self.last(name).filter(|text| !text.trim().is_empty()).map(Value::from),
         }
@@ -127,16 +119,28 @@ impl Inputs {
                 rules.iter().any(|rule| self.has_bad_keys(&format!("{name}.{}", rule.name), rule))
             }
             Kind::Named(_) => {
-                let mut rows = self.rows(&column_names(name, rule));
-                rows.retain(|row| row.iter().any(|cell| !cell.trim().is_empty()));
-                let entries = self.decode(name, rule).unwrap_or_default();
-                entries
-                    .as_object()
-                    .is_some_and(|map| map.len() < rows.len() || map.contains_key(""))
+                let Some(Value::Object(entries)) = self.decode(name, rule) else { return false };
+                entries.len() < self.filled_rows(name, rule).len() || entries.contains_key("")
             }
             _ => false,
         }
     }
+}
+
+/// Returns the list or map that has these rows, or `None` if there are no rows.
+fn decode_rows(kind: Kind, rows: Vec<Vec<&str>>) -> Option<Value> {
+    if rows.is_empty() {
+        return None;
+    }
+    let rows = rows.into_iter();
+    Some(match kind {
+        Kind::Named(_) => rows.map(|row| (row[0].trim(), row[1])).collect(),
+        Kind::List(Kind::Group(rules)) => Value::from_iter(rows.map(|row| {
+            let cells = rules.iter().map(|rule| rule.name).zip(row);
+            Value::from_iter(cells.filter(|(_, cell)| !cell.is_empty()))
+        })),
+        _ => rows.map(|row| row[0]).collect(),
+    })
 }
 
 /// Returns the names of the inputs in one row of a list or map.

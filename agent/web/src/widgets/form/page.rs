@@ -16,6 +16,13 @@ use crate::view::View;
 /// Number of advanced fields that are named while they are collapsed.
 const PREVIEWED_FIELDS: usize = 4;
 
+/// The two steps of a form.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FormStep {
+    Input,
+    Review,
+}
+
 /// Where a form belongs, and what surrounds it.
 pub(crate) struct FormPage {
     /// The page of the menu to which it belongs.
@@ -34,12 +41,10 @@ pub(crate) struct FormPage {
 
 impl FormPage {
     pub(crate) fn new(parent: Page, action: &str, cancel: &str) -> Self {
-        let action = action.to_owned();
-        let cancel = cancel.to_owned();
         Self {
             parent,
-            action,
-            cancel,
+            action: action.to_owned(),
+            cancel: cancel.to_owned(),
             buttons: Markup::default(),
             notices: Markup::default(),
             conflicts: Vec::new(),
@@ -55,25 +60,26 @@ impl FormPage {
                 draft.section.field_group(draft.type_name, rule) == FieldGroup::Essential
             });
         let names = [ID].into_iter().chain(essential.iter().chain(&advanced).map(|rule| rule.name));
-        let wrong: Vec<&str> = names.filter(|name| errors.of(name).next().is_some()).collect();
-        let focus = wrong
-            .first()
-            .copied()
-            .or(draft.focus.as_deref().and_then(|name| name.split('.').next()));
+        let invalid: Vec<&str> = names.filter(|name| errors.of(name).next().is_some()).collect();
+        let requested_focus = draft.focus.as_deref().and_then(|name| name.split('.').next());
+        let focus = invalid.first().copied().or(requested_focus);
         let widgets =
             Widgets { view, draft, errors, choices: &choices, focus, conflicts: &self.conflicts };
         let is_open = advanced.iter().any(|rule| {
-            wrong.contains(&rule.name)
+            invalid.contains(&rule.name)
                 || focus == Some(rule.name)
                 || self.conflicts.iter().any(|field| field == rule.name)
         });
+        let previewed = advanced.iter().take(PREVIEWED_FIELDS);
+        let previewed = Vec::from_iter(previewed.map(|rule| input_label(view, draft, rule.name)));
+
         let form = html! {
             (self.notices)
             @if let Some(error) = &errors.general { (view.render_error(error)) }
-            @if !wrong.is_empty() {
+            @if !invalid.is_empty() {
                 div.notice.bad role="alert" {
                     i.g.fail aria-hidden="true" {}
-                    p { b { ((labels.errors)(wrong.len())) } @for name in &wrong { " " a href={ "#field-" (name) } { (input_label(view, draft, name)) } } }
+                    p { b { ((labels.errors)(invalid.len())) } @for name in &invalid { " " a href={ "#field-" (name) } { (input_label(view, draft, name)) } } }
                 }
             }
             form.panel.form #draft data-draft method="post" action=(self.action) novalidate {
@@ -81,10 +87,10 @@ impl FormPage {
                 button hidden {}
                 (draft.render_identity())
                 div.body.fields.two {
-                    @if draft.is_new && draft.section.id.is_some() {
+                    @if draft.has_id_input() {
                         div.field {
                             label for={ "field-" (ID) } { (labels.id) (labels.space) em { (labels.required) } }
-                            input id={ "field-" (ID) } name=(ID) value=(draft.id) autofocus[focus.is_none_or(|name| name == ID)] aria-invalid=[wrong.contains(&ID).then_some("true")]
+                            input id={ "field-" (ID) } name=(ID) value=(draft.id) autofocus[focus.is_none_or(|name| name == ID)] aria-invalid=[invalid.contains(&ID).then_some("true")]
                                 aria-describedby="about-id" spellcheck="false" autocomplete="off";
                             div #about-id { (widgets.render_errors(ID)) p.help { (labels.id_help) } }
                         }
@@ -97,7 +103,7 @@ impl FormPage {
                     details.advanced open[is_open] {
                         summary {
                             b { (labels.advanced) } " "
-                            small { (Vec::from_iter(advanced.iter().take(PREVIEWED_FIELDS).map(|rule| input_label(view, draft, rule.name))).join(labels.separator)) @if advanced.len() > PREVIEWED_FIELDS { "…" } }
+                            small { (previewed.join(labels.separator)) @if advanced.len() > PREVIEWED_FIELDS { "…" } }
                         }
                         div.body.fields.two { @for rule in &advanced { (widgets.render_field(rule)) } }
                     }
@@ -109,7 +115,8 @@ impl FormPage {
                 }
             }
         };
-        with_error_status(errors.status().as_ref(), self.render_around(view, draft, false, &form))
+        let page = self.render_around(view, draft, FormStep::Input, &form);
+        with_error_status(errors.status().as_ref(), page)
     }
 
     /// Renders the heading and the layout around the form or its review.
@@ -117,15 +124,17 @@ impl FormPage {
         &self,
         view: &View,
         draft: &Draft,
-        is_review: bool,
+        step: FormStep,
         content: &Markup,
     ) -> Response {
+        let is_review = step == FormStep::Review;
         let title = draft.title(view);
         let of_type = draft.type_name.and_then(|name| draft.section.of_type(name));
+        let help = view.language.pick(of_type.map_or(draft.section.help, |of_type| of_type.help));
         let content = html! {
             p.crumb { a href=(self.cancel) { (self.parent.label(view.language)) } }
             header.head {
-                div { h1.break { (title) } ul.facts { li { (with_inline_code(view.language.pick(of_type.map_or(draft.section.help, |one| one.help)))) } } }
+                div { h1.break { (title) } ul.facts { li { (with_inline_code(help)) } } }
                 @if !is_review { div.acts { (self.buttons) } }
                 (render_stages(view, is_review))
             }
@@ -170,7 +179,7 @@ impl Draft {
             Some((_, label)) => crate::i18n::join_chinese(label, section),
             None => section.to_owned(),
         };
-        match self.is_new && self.section.id.is_some() {
+        match self.has_id_input() {
             true => (labels.add_title)(&kind),
             false => (labels.edit_title)(&kind, &self.id).trim_end().to_owned(),
         }

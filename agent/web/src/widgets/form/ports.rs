@@ -39,13 +39,15 @@ impl FormErrors {
         changes: &Changes,
         current: &Fields,
     ) {
-        let field =
-            PORT_FIELDS.into_iter().find(|field| changes.value_after(current, field).is_some());
-        let Some(field) = field.filter(|_| draft.section.name == "network") else { return };
-        if changes.value_after(current, "disable") == Some(&Value::Bool(true)) {
+        let is_disabled = changes.value_after(current, "disable") == Some(&Value::Bool(true));
+        if draft.section.name != "network" || is_disabled {
             return;
         }
+        let field =
+            PORT_FIELDS.into_iter().find(|field| changes.value_after(current, field).is_some());
+        let Some(field) = field else { return };
 
+        // Find the ports that are new to each node, and ask those nodes for their interfaces.
         let mut checks = Vec::new();
         for node in view.permitted_nodes().iter().filter(|node| node.state == MemberState::Alive) {
             let mut ports = Vec::from_iter(texts(changes.value_after(current, field)));

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
+use peerage_api::cluster::members::Member;
 use peerage_api::host::allowlist::CheckAllowlist;
 use peerage_api::settings::{Fields, GetDocument};
 use serde_json::Value;
@@ -21,50 +22,23 @@ pub(crate) async fn render_refusals(
     changes: &Changes,
     current: &Fields,
 ) -> Markup {
-    let text =
-        |name: &str| changes.value_after(current, name).and_then(Value::as_str).map(str::to_owned);
-    let is_storage = draft.section.name == "storage";
-    let commands =
-        Vec::from_iter(["run", "check", "reload"].into_iter().filter_map(text)).join(",");
-    let request = CheckAllowlist {
-        path: draft.path(),
-        storage_type: draft.type_name.filter(|_| is_storage).map(str::to_owned),
-        place: text(if is_storage { "path" } else { "file" }),
-        commands: Some(commands).filter(|commands| !commands.is_empty()),
-        secrets: changes.value_after(current, "secrets").is_some(),
-    };
+    let request = allowlist_request(draft, changes, current);
     let has_effect = changes.value_after(current, "disable") != Some(&Value::Bool(true))
         && !draft.type_name.is_some_and(|name| draft.section.is_type_stored_only(name));
     let verdicts = if has_effect { view.visible_items(request).await } else { Vec::new() };
     if verdicts.is_empty() {
         return Markup::default();
     }
-    // A subnet applies only where its vnet does, and that only where its zone does.
-    let mut scopes = Vec::from_iter(changes.value_after(current, "nodes").cloned());
-    let mut parent = text("vnet").or(text("zone")).filter(|_| draft.section.name == "network");
-    for _ in 0..PARENTS_MAX {
-        let Some(id) = parent.take() else { break };
-        let request = GetDocument { path: format!("network/{id}"), ..GetDocument::default() };
-        let mut fields =
-            view.call(request).await.map(|document| document.make().fields).unwrap_or_default();
-        scopes.extend(fields.remove("nodes"));
-        parent = fields.get("zone").and_then(Value::as_str).map(str::to_owned);
-    }
+    let scopes = node_scopes(view, draft, changes, current).await;
     let mut refusing = BTreeMap::<&str, Vec<&str>>::new();
     let mut unchecked = Vec::new();
-    for member in view.current_members() {
-        let mut lists = scopes.iter().filter_map(Value::as_array);
-        if !lists.all(|nodes| nodes.iter().any(|node| *node == member.name || *node == member.id)) {
+    for member in view.current_members().filter(|member| is_in_scopes(member, &scopes)) {
+        let Some(verdict) = verdicts.iter().find(|verdict| verdict.id == member.id) else {
+            unchecked.push(&*member.name);
             continue;
-        }
-        match verdicts
-            .iter()
-            .find(|verdict| verdict.id == member.id)
-            .map(|verdict| verdict.refusal.as_deref())
-        {
-            Some(Some(why)) => refusing.entry(why).or_default().push(&member.name),
-            Some(None) => {}
-            None => unchecked.push(&*member.name),
+        };
+        if let Some(why) = &verdict.refusal {
+            refusing.entry(why).or_default().push(&member.name);
         }
     }
     let not_set_up = match Need::of_section(draft.section.name) {
@@ -84,6 +58,52 @@ pub(crate) async fn render_refusals(
         }
         @if !unchecked.is_empty() { p.soft { ((labels.not_checked)(&view.list_names(&unchecked))) } }
     }
+}
+
+fn allowlist_request(draft: &Draft, changes: &Changes, current: &Fields) -> CheckAllowlist {
+    let is_storage = draft.section.name == "storage";
+    let commands = ["run", "check", "reload"].map(|name| text_after(changes, current, name));
+    let commands = Vec::from_iter(commands.into_iter().flatten()).join(",");
+    CheckAllowlist {
+        path: draft.path(),
+        storage_type: draft.type_name.filter(|_| is_storage).map(str::to_owned),
+        place: text_after(changes, current, if is_storage { "path" } else { "file" }),
+        commands: Some(commands).filter(|commands| !commands.is_empty()),
+        secrets: changes.value_after(current, "secrets").is_some(),
+    }
+}
+
+fn text_after(changes: &Changes, current: &Fields, field: &str) -> Option<String> {
+    Some(changes.value_after(current, field)?.as_str()?.to_owned())
+}
+
+/// Returns the `nodes` fields that limit where a document applies. A subnet applies only where its
+/// vnet does, and that only where its zone does.
+async fn node_scopes(
+    view: &View,
+    draft: &Draft,
+    changes: &Changes,
+    current: &Fields,
+) -> Vec<Value> {
+    let mut scopes = Vec::from_iter(changes.value_after(current, "nodes").cloned());
+    if draft.section.name != "network" {
+        return scopes;
+    }
+    let mut parent = text_after(changes, current, "vnet").or(text_after(changes, current, "zone"));
+    for _ in 0..PARENTS_MAX {
+        let Some(id) = parent else { break };
+        let request = GetDocument { path: format!("network/{id}"), ..GetDocument::default() };
+        let Ok(document) = view.call(request).await else { break };
+        let mut fields = document.make().fields;
+        scopes.extend(fields.remove("nodes"));
+        parent = fields.get("zone").and_then(Value::as_str).map(str::to_owned);
+    }
+    scopes
+}
+
+fn is_in_scopes(member: &Member, scopes: &[Value]) -> bool {
+    let mut lists = scopes.iter().filter_map(Value::as_array);
+    lists.all(|nodes| nodes.iter().any(|node| *node == member.name || *node == member.id))
 }
 
 /// Removes the nodes that are not set up from `refusing`. Returns their names, and their notice.

@@ -2,9 +2,8 @@
 
 use maud::{Markup, html};
 use peerage_api::settings::Fields;
-use serde_json::Value;
 
-use super::display::{describe_value, field_label};
+use super::display::{describe_default, describe_value, field_label};
 use super::draft::{Changes, Draft, STORED};
 use super::errors::ID;
 use crate::view::View;
@@ -28,7 +27,7 @@ pub(crate) fn render_changes(
                     @match (changes.set.get(rule.name), rule.default) {
                         (Some(_), _) if draft.has_stored_secret(rule) => (HIDDEN),
                         (Some(value), _) => (describe_value(view, section, rule.name, value)),
-                        (None, Some(default)) => ((labels.default)(&describe_value(view, section, rule.name, &default.parse::<bool>().map_or(default.into(), Value::from)))),
+                        (None, Some(default)) => ((labels.default)(&describe_default(view, draft.section, rule.name, default))),
                         (None, None) if rule.name == "nodes" => (labels.all_nodes),
                         (None, None) => (labels.not_set),
                     }
@@ -38,9 +37,10 @@ pub(crate) fn render_changes(
             }
         }
     };
+    // After the rows, which mark what others have written since the form was opened.
     draft.rebase(changes, current);
     html! {
-        dl.diff.labelled { @if draft.is_new && draft.section.id.is_some() { dt { (labels.id) } dd { ins { (draft.id) } } } (rows) }
+        dl.diff.labelled { @if draft.has_id_input() { dt { (labels.id) } dd { ins { (draft.id) } } } (rows) }
         (draft.render_identity())
         input type="hidden" name=(ID) value=(draft.id);
         @for (name, value) in &draft.stored { input type="hidden" name={ (STORED) (name) } value=(value); }
@@ -60,16 +60,15 @@ pub(crate) fn render_review(
 ) -> Markup {
     let labels = &view.messages().forms;
     let is_risky = draft.section.name == "network";
-    let named =
-        changes.set.get("nodes").or(current.get("nodes").filter(|_| !changes.contains("nodes")));
-    let save = if draft.is_new && draft.section.id.is_some() { labels.add } else { labels.save };
+    let nodes = changes.value_after(current, "nodes");
+    let save = if draft.has_id_input() { labels.add } else { labels.save };
     html! {
         form.panel method="post" action=(action) {
             header.ruled { h2 { (view.messages().settings.would_change) } }
             div.body {
                 (render_changes(view, draft, changes, current))
                 p.soft {
-                    @match named {
+                    @match nodes {
                         Some(nodes) => ((labels.applies_on)(&describe_value(view, None, "", nodes))),
                         None => (labels.applies_everywhere),
                     }

@@ -32,8 +32,16 @@ struct Control<'c> {
     kind: Kind,
     value: &'c str,
     rule: &'c Rule,
-    /// For a cell in a row: its accessible name, and whether it is the first cell of the field.
-    cell: Option<(&'c str, bool)>,
+    cell: Option<Cell<'c>>,
+}
+
+/// The place of an input in the rows of a list or map.
+#[derive(Clone, Copy)]
+struct Cell<'c> {
+    /// Its accessible name.
+    label: &'c str,
+    /// Whether it is the first of its field, and so takes the focus.
+    is_first: bool,
 }
 
 impl Widgets<'_> {
@@ -89,15 +97,16 @@ impl Widgets<'_> {
         let labels = &self.view.messages().settings;
         let help = self.view.language.pick(rule.help);
         let label = self.label(rule.name).to_lowercase();
-        let space = self.view.messages().forms.space;
+        let forms = &self.view.messages().forms;
+        let space = forms.space;
         let repeats_label = rule.name == "comment"
             || rule.help.english.split(' ').count() <= 2
             || help.to_lowercase().trim_start_matches("the ") == label;
         html! {
             @if !repeats_label { (with_inline_code(help)) (labels.stop) (space) }
-            @if self.draft.section.is_field_stored_only(self.draft.type_name, rule.name) { b { (self.view.messages().forms.stored_only) } (space) }
+            @if self.draft.section.is_field_stored_only(self.draft.type_name, rule.name) { b { (forms.stored_only) } (space) }
             @if self.draft.has_stored_secret(rule) {
-                (if rule.widget() == Widget::KeyValueRows { self.view.messages().forms.rows_replace_secret } else { self.view.messages().forms.secret_is_kept }) (space)
+                (if rule.widget() == Widget::KeyValueRows { forms.rows_replace_secret } else { forms.secret_is_kept }) (space)
             }
             @if rule.fixed && rule.name == "path" { (self.view.messages().lists.path_is_fixed) }
             @else if rule.fixed { (labels.fixed) }
@@ -112,18 +121,18 @@ impl Widgets<'_> {
     fn render_labelled(&self, name: &str, rule: &Rule) -> Markup {
         let inputs = &self.draft.inputs;
         let labels = &self.view.messages().forms;
-        let label = html! { (self.label(name)) @if rule.required { (self.view.messages().forms.space) em { (labels.required) } } };
+        let label = html! { (self.label(name)) @if rule.required { (labels.space) em { (labels.required) } } };
         match (rule.widget(), rule.kind) {
             (Widget::Checkbox, _) => html! {
                 input type="hidden" name=(name) value="false";
                 label.check {
                     input type="checkbox" id={ "field-" (name) } name=(name) value="true" checked[inputs.last(name).or(rule.default) == Some("true")]
-                        autofocus[self.focus == Some(name)] aria-describedby=(about(name));
+                        autofocus[self.focus == Some(name)] aria-describedby=(description_id(name));
                     b { (label) }
                 }
             },
             (_, Kind::Group(_) | Kind::List(_) | Kind::Named(_)) => html! {
-                fieldset id={ "field-" (name) } aria-describedby=(about(name)) { legend { (label) } (self.render_composite(name, rule)) }
+                fieldset id={ "field-" (name) } aria-describedby=(description_id(name)) { legend { (label) } (self.render_composite(name, rule)) }
             },
             (_, kind) => html! {
                 label for={ "field-" (name) } { (label) }
@@ -164,25 +173,24 @@ impl Widgets<'_> {
         let labels = &self.view.messages().forms;
         let chosen = self.draft.inputs.all(name);
         let scope = format!("{SCOPE}{name}");
-        let is_some = self.draft.inputs.last(&scope) == Some("some");
+        let has_selection = self.draft.inputs.last(&scope) == Some("some");
         let nodes = self.view.permitted_nodes();
         // Keep nodes that the user may not see, and former members.
-        let others = chosen.iter().filter(|name| nodes.iter().all(|node| node.name != **name));
-        let all = nodes
-            .iter()
-            .map(|node| (node.name.as_str(), Some(&node.state)))
-            .chain(others.map(|name| (*name, None)));
+        let unlisted = chosen.iter().filter(|name| nodes.iter().all(|node| node.name != **name));
+        let listed = nodes.iter().map(|node| (node.name.as_str(), Some(&node.state)));
+        let choices = listed.chain(unlisted.map(|name| (*name, None)));
         html! {
             div.options {
-                label.check { input type="radio" name=(scope) value="all" checked[!is_some]; (labels.all_nodes) }
-                label.check { input type="radio" name=(scope) value="some" checked[is_some] autofocus[self.focus == Some(name)]; (labels.selected_nodes) }
+                label.check { input type="radio" name=(scope) value="all" checked[!has_selection]; (labels.all_nodes) }
+                label.check { input type="radio" name=(scope) value="some" checked[has_selection] autofocus[self.focus == Some(name)]; (labels.selected_nodes) }
             }
             div.picker {
                 @if nodes.len() > UNFILTERED_NODES_MAX {
-                    input.js-only type="search" data-filters="picked-nodes" placeholder=(self.view.messages().nodes.filter_label) aria-label=(self.view.messages().nodes.filter_label);
+                    @let filter = self.view.messages().nodes.filter_label;
+                    input.js-only type="search" data-filters="picked-nodes" placeholder=(filter) aria-label=(filter);
                 }
                 ul #picked-nodes {
-                    @for (node, state) in all {
+                    @for (node, state) in choices {
                         li data-key=(node) {
                             label {
                                 input type="checkbox" name=(name) value=(node) checked[chosen.contains(&node)];
@@ -199,11 +207,10 @@ impl Widgets<'_> {
         let labels = &self.view.messages().forms;
         let columns = column_names(name, rule);
         let cells: Vec<(Kind, &str)> = match rule.kind {
-            Kind::List(Kind::Group(rules)) => rules
-                .iter()
-                .zip(&columns)
-                .map(|(rule, name)| (rule.kind, self.label(name)))
-                .collect(),
+            Kind::List(Kind::Group(rules)) => {
+                let headings = columns.iter().map(|name| self.label(name));
+                rules.iter().map(|rule| rule.kind).zip(headings).collect()
+            }
             Kind::Named(each) => vec![(Kind::Node, labels.key), (*each, labels.value)],
             Kind::List(each) => vec![(*each, self.label(name))],
             _ => Vec::new(),
@@ -217,7 +224,8 @@ impl Widgets<'_> {
                 @for (row_at, row) in rows.iter().enumerate() {
                     div {
                         @for (at, ((kind, label), value)) in cells.iter().zip(row).enumerate() {
-                            (self.render_control(&Control { name: &columns[at], kind: *kind, value, rule, cell: Some((label, row_at + at == 0)) }))
+                            @let cell = Some(Cell { label, is_first: row_at == 0 && at == 0 });
+                            (self.render_control(&Control { name: &columns[at], kind: *kind, value, rule, cell }))
                         }
                         button.icon.js-only type="button" data-remove-row aria-label=(labels.remove_row) { "×" }
                     }
@@ -236,37 +244,19 @@ impl Widgets<'_> {
             .of(field)
             .any(|error| error.name == name || (cell.is_some() && name.starts_with(&error.name)));
         let has_focus = self.focus == Some(field)
-            && cell.is_none_or(|(_, is_first)| is_first)
+            && cell.is_none_or(|cell| cell.is_first)
             && (is_invalid || self.errors.of(field).next().is_none());
         let id = cell.is_none().then(|| format!("field-{name}"));
         let invalid = is_invalid.then_some("true");
-        let label = cell.map(|(label, _)| label);
+        let label = cell.map(|cell| cell.label);
         let is_fixed = rule.fixed && !self.draft.is_new && self.draft.stored.contains_key(name);
         // The key of a map is not a secret, even if its value is.
         let is_secret =
             (rule.secret || self.draft.has_stored_secret(rule)) && !matches!(kind, Kind::Node);
-        let placeholder = match (kind, rule.default) {
-            _ if matches!(rule.kind, Kind::Named(_) | Kind::List(Kind::Group(_))) => {
-                label.map(str::to_owned)
-            }
-            _ if self.draft.has_stored_secret(rule) => Some(labels.unchanged.to_owned()),
-            (_, Some(default)) => Some(default.to_owned()),
-            _ if (self.draft.section.name, name, rule.required) == ("storage", "path", false) => {
-                Some("/mnt/ID".to_owned())
-            }
-            (Kind::Text(form), _)
-                if !is_secret && !form.takes_lines() && !form.fits("any words") =>
-            {
-                Some((labels.such_as)(&form.example.replace(
-                    "nas.",
-                    if self.draft.section.name == "storage" { "nas." } else { "host." },
-                )))
-            }
-            _ => None,
-        };
+        let placeholder = self.placeholder(control, is_secret);
         match kind {
             Kind::Choice(_) | Kind::Document(..) | Kind::Switch => html! {
-                select id=[id] name=(name) aria-invalid=[invalid] autofocus[has_focus] aria-describedby=(about(name)) {
+                select id=[id] name=(name) aria-invalid=[invalid] autofocus[has_focus] aria-describedby=(description_id(name)) {
                     @let options = self.options(name, kind, &[value]);
                     @let only = options.first().filter(|_| rule.required && options.len() == 1 && value.is_empty());
                     option value="" selected[value.is_empty() && only.is_none()] {
@@ -283,14 +273,35 @@ impl Widgets<'_> {
                 html! {
                     // Browsers drop the first line break in a textarea.
                     textarea.hidden-text[is_secret] id=[id] name=(name) rows=(if cell.is_some() { 1 } else { 4 }) placeholder=[placeholder] aria-label=[label]
-                        aria-invalid=[invalid] autofocus[has_focus] aria-describedby=(about(name)) spellcheck="false" autocomplete="off" { "\n" (value) }
+                        aria-invalid=[invalid] autofocus[has_focus] aria-describedby=(description_id(name)) spellcheck="false" autocomplete="off" { "\n" (value) }
                 }
             }
             _ => html! {
                 input id=[id] name=(name) value=(value) type=(if is_secret { "password" } else { "text" }) placeholder=[placeholder] aria-label=[label]
                     inputmode=[matches!(kind, Kind::Whole(0.., _)).then_some("numeric")] readonly[is_fixed] aria-invalid=[invalid] autofocus[has_focus]
-                    aria-describedby=(about(name)) spellcheck="false" autocomplete=(if is_secret { "new-password" } else { "off" });
+                    aria-describedby=(description_id(name)) spellcheck="false" autocomplete=(if is_secret { "new-password" } else { "off" });
             },
+        }
+    }
+
+    fn placeholder(&self, control: &Control<'_>, is_secret: bool) -> Option<String> {
+        let &Control { name, kind, rule, cell, .. } = control;
+        let labels = &self.view.messages().forms;
+        let is_storage = self.draft.section.name == "storage";
+        let has_columns = matches!(rule.kind, Kind::Named(_) | Kind::List(Kind::Group(_)));
+        match (kind, rule.default) {
+            _ if has_columns => cell.map(|cell| cell.label.to_owned()),
+            _ if self.draft.has_stored_secret(rule) => Some(labels.unchanged.to_owned()),
+            (_, Some(default)) => Some(default.to_owned()),
+            _ if is_storage && name == "path" && !rule.required => Some("/mnt/ID".to_owned()),
+            // Free text needs no example.
+            (Kind::Text(form), _)
+                if !is_secret && !form.takes_lines() && !form.fits("any words") =>
+            {
+                let host = if is_storage { "nas." } else { "host." };
+                Some((labels.such_as)(&form.example.replace("nas.", host)))
+            }
+            _ => None,
         }
     }
 
@@ -335,6 +346,6 @@ impl Widgets<'_> {
 }
 
 /// Returns the ID of the element with the help and the errors of a field.
-fn about(name: &str) -> String {
+fn description_id(name: &str) -> String {
     format!("about-{}", name.split('.').next().unwrap_or(name))
 }

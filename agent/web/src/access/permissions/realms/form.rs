@@ -80,11 +80,8 @@ impl Fields {
     /// Returns the rules that the field `name` has and the field `other` lacks.
     fn rules_only_in(&self, name: &str, other: &str) -> Result<Vec<GroupRule>, ApiError> {
         let other_lines = self.lines(other);
-        self.lines(name)
-            .into_iter()
-            .filter(|line| !other_lines.contains(line))
-            .map(str::parse)
-            .collect()
+        let lines = self.lines(name).into_iter();
+        lines.filter(|line| !other_lines.contains(line)).map(str::parse).collect()
     }
 
     /// Returns the trimmed lines of a field, without the empty ones.
@@ -152,12 +149,10 @@ fn render_form(
         if realm.is_empty() { (labels.add)(type_label(kind)) } else { (labels.edit_title)(realm) };
     let origins = match web_origin(fields.get("public_url")) {
         Some(public) => vec![public],
-        None => view
-            .members()
-            .iter()
-            .filter_map(|member| web_origin(member.web.as_ref()?))
-            .chain(origin)
-            .collect(),
+        None => {
+            let urls = view.members().iter().filter_map(|member| member.web.as_deref());
+            urls.filter_map(web_origin).chain(origin).collect()
+        }
     };
     let name =
         realm_name(realm).or(realm_name(fields.get("name"))).unwrap_or_else(|_| "NAME".to_owned());

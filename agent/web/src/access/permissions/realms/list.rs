@@ -78,12 +78,7 @@ pub(in crate::access::permissions) async fn build_removal_confirmation(
     let labels = &view.messages().realms;
     let details = find_realm(view, name).await.ok()?;
     let title = (labels.remove_title)(&details.realm);
-    Some(AccessConfirmation {
-        explanation: html! { p { (labels.remove_means) } },
-        button: title.clone(),
-        title,
-        trial: None,
-    })
+    Some(AccessConfirmation::new(title, html! { p { (labels.remove_means) } }))
 }
 
 pub(super) async fn find_realm(view: &View, name: &str) -> Result<RealmDetails, ApiError> {

@@ -18,7 +18,7 @@ use crate::access::origin::Origin;
 use crate::access::permissions::draft::SubmittedFields;
 use crate::access::permissions::return_to::PermissionsPage;
 use crate::access::permissions::users::render_account_status;
-use crate::page::render_checkbox;
+use crate::page::{render_checkbox, try_page};
 use crate::view::View;
 use crate::widgets::input::Input;
 
@@ -27,13 +27,9 @@ pub(super) async fn show_realm(
     Path(name): Path<String>,
     Origin(origin): Origin,
 ) -> Response {
-    match find_realm(&view, &name).await {
-        Ok(realm) => {
-            let fields = SubmittedFields::default();
-            render_page(&view, &realm, origin, &fields, Ok(realm.problems.clone())).await
-        }
-        Err(error) => view.render_error_page(&error),
-    }
+    let realm = try_page!(view, find_realm(&view, &name).await);
+    let fields = SubmittedFields::default();
+    render_page(&view, &realm, origin, &fields, Ok(realm.problems.clone())).await
 }
 
 /// Syncs the realm, links a user or tests the realm, depending on the button that was pressed.
@@ -43,10 +39,7 @@ pub(super) async fn run_action(
     Origin(origin): Origin,
     Form(fields): Form<SubmittedFields>,
 ) -> Response {
-    let details = match find_realm(&view, &name).await {
-        Ok(details) => details,
-        Err(error) => return view.render_error_page(&error),
-    };
+    let details = try_page!(view, find_realm(&view, &name).await);
     let realm = details.realm.clone();
 
     let error = match fields.field_value("do") {
