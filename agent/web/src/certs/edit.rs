@@ -10,8 +10,7 @@ use peerage_api::certs::{
 use peerage_certs_proto::CERTS as ROOT;
 
 use super::status::render_error_paragraph;
-use super::submission::{CertEditQuery, section_of};
-use super::{ACCOUNTS, CA, CERTS, PLUGINS, item_path, modify_privilege};
+use super::{ACCOUNTS, CA, CERTS, CertEditQuery, PLUGINS, item_path, modify_privilege, section_of};
 use crate::menu::Page;
 use crate::view::View;
 use crate::widgets::form::{Button, Draft, FormErrors, FormPage, FormStep, render_changes};

@@ -14,8 +14,7 @@ use super::status::{
     describe_use, format_cert_names, issuer_label, render_error_paragraph, render_relative_time,
     render_state_badge, state_class_and_label, string_field,
 };
-use super::submission::section_of;
-use super::{CA, CERTS, ca, edit, item_path, modify_privilege, render_certs_tab};
+use super::{CA, CERTS, ca, edit, item_path, modify_privilege, render_certs_tab, section_of};
 use crate::page::with_inline_code;
 use crate::settings::lists::{render_add_menu, render_type_links};
 use crate::view::View;

@@ -8,7 +8,6 @@ mod list;
 mod plugins;
 mod provider;
 mod status;
-mod submission;
 
 use axum::Router;
 use axum::response::Response;
@@ -18,6 +17,8 @@ use peerage_access_proto::{Privilege, Requirement, Resource};
 use peerage_api::ApiError;
 use peerage_api::text::url_encoded;
 use peerage_server::api::Agent;
+use peerage_settings::Section;
+use serde::Deserialize;
 
 pub(super) use self::list::CertAlerts;
 use super::menu::Page;
@@ -61,6 +62,20 @@ pub(super) fn routes() -> Router<Agent> {
         .route(CA, get(ca::show_ca).post(ca::run_ca_action))
         .route(ca::FINISH, get(ca::show_finish_rotation_confirmation))
         .route(ca::ROOTS, get(ca::download_root_certificates))
+}
+
+/// The query of a form: the name of what it edits, or the type of what it adds.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct CertEditQuery {
+    name: Option<String>,
+    #[serde(rename = "type")]
+    kind: Option<String>,
+}
+
+/// Returns the schema of the documents below `root`.
+fn section_of(root: &str) -> &'static Section {
+    Section::of(root).expect("certificates and plugins have sections")
 }
 
 /// Returns the privilege needed to modify the certificate `name`. An empty name stands for all

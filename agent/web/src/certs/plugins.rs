@@ -10,8 +10,10 @@ use peerage_certs_proto::{DnsProvider, PLUGINS as ROOT};
 
 use super::provider::{self, find_plugin};
 use super::status::render_preflight_results;
-use super::submission::{CertEditQuery, section_of};
-use super::{CERTS, PLUGINS, item_path, modify_privilege, render_certs_tab, render_confirmation};
+use super::{
+    CERTS, CertEditQuery, PLUGINS, item_path, modify_privilege, render_certs_tab,
+    render_confirmation, section_of,
+};
 use crate::menu::Page;
 use crate::page::render_validation_error;
 use crate::settings::lists::{render_add_menu, render_type_links};

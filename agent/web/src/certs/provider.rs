@@ -11,8 +11,7 @@ use peerage_certs_proto::{DnsProvider, ProviderVariable};
 use peerage_settings::{TYPE, is_provider_variable};
 use serde_json::json;
 
-use super::submission::CertEditQuery;
-use super::{PLUGINS, render_form_page};
+use super::{CertEditQuery, PLUGINS, render_form_page};
 use crate::page::with_error_status;
 use crate::view::View;
 use crate::widgets::input::{FieldError, Input, bad_request};

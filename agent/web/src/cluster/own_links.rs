@@ -14,7 +14,7 @@ use serde::Deserialize;
 
 use crate::menu::Page;
 use crate::page::{render_field, try_page, with_error_status, with_inline_code};
-use crate::settings::change::TRY_SECONDS;
+use crate::settings::trial::TRY_SECONDS;
 use crate::view::View;
 use crate::widgets::input::bad_request;
 

@@ -16,12 +16,10 @@ use peerage_crdt::Field;
 use peerage_settings::{Section, TYPE, is_secret};
 use peerage_types::sealing::is_sealed;
 
-use super::change::{
-    TRY_SECONDS, fetch_document, redirect_after_write, render_trial_notice,
-    render_write_confirmation,
-};
+use super::change::{fetch_document, redirect_after_write, render_write_confirmation};
 use super::lists::nodes_failing_trial;
 use super::section::{self, format_field, parse_form_value};
+use super::trial::{TRY_SECONDS, render_trial_notice};
 use super::{document_url, render_document_breadcrumbs};
 use crate::menu::Page;
 use crate::page::{render_panel, try_page, with_error_status};

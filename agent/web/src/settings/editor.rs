@@ -10,11 +10,12 @@ use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode, Span};
 use peerage_settings::{Section, TYPE};
 
-use super::change::{TRY_SECONDS, fetch_document, home_url, redirect_after_write};
+use super::change::{fetch_document, home_url, redirect_after_write};
 use super::document::{self, is_too_large};
 use super::document_url;
 use super::impact::render_impact;
 use super::lists::{load_documents, render_changes_in_progress, render_type_links};
+use super::trial::TRY_SECONDS;
 use crate::menu::Page;
 use crate::page::try_page;
 use crate::view::View;

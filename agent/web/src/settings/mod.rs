@@ -1,7 +1,7 @@
 //! The pages of the settings, and here All Settings, which lists every document.
 //!
 //! `lists` has a page for each section. `editor` edits a document with the form of its schema, and
-//! `document` edits one as raw fields. `change` handles what follows a write: undo, and trials.
+//! `document` edits one as raw fields. `change` and `trial` handle what follows a write.
 
 mod all_settings;
 mod apply_status;
@@ -17,6 +17,7 @@ mod network;
 mod replication_status;
 mod reveal;
 mod section;
+pub(crate) mod trial;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -82,7 +83,7 @@ pub(super) fn routes() -> Router<Agent> {
         )
         .route("/revert/{*path}", post(change::handle_revert_form).get(redirect_home))
         .route("/undo/{*path}", post(change::undo_change).get(redirect_home))
-        .route("/confirm/{*path}", post(change::confirm_trial).get(redirect_home))
+        .route("/confirm/{*path}", post(trial::confirm_trial).get(redirect_home))
         .route("/approve/{*path}", post(approval::approve_destination).get(redirect_home))
         .route("/reveal/{*path}", post(reveal::reveal_secrets).get(redirect_home))
         .route("/history/{*path}", get(history::show_history))

@@ -8,9 +8,9 @@ use peerage_api::access::{
 use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode, Span};
 
 use super::can_i::normalize_path;
-use super::draft::{SubmittedFields, original_field_name};
+use super::forms::{SubmittedFields, original_field_name};
 use super::return_to::PermissionsPage;
-use crate::settings::change::TRY_SECONDS;
+use crate::settings::trial::TRY_SECONDS;
 use crate::view::View;
 use crate::widgets::input::check_repeated;
 

@@ -7,8 +7,8 @@ use peerage_access_proto::{POOLS_PATH, Privilege, Resource};
 use peerage_api::access::{Grant, ListGrants, ListRoles};
 
 use super::choices::{PATHS, list_grantees};
-use super::confirm::AccessConfirmation;
-use super::draft::PageForms;
+use super::forms::PageForms;
+use super::layout::AccessConfirmation;
 use super::return_to::PermissionsPage;
 use super::roles::describe_role;
 use crate::page::render_checkbox;

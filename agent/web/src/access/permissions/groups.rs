@@ -5,8 +5,8 @@ use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
 use peerage_api::access::{Group, ListGroups, User};
 
-use super::confirm::{AccessConfirmation, render_item_page};
-use super::draft::{PageForms, RejectedForm};
+use super::forms::{PageForms, RejectedForm};
+use super::layout::{AccessConfirmation, render_item_page};
 use super::return_to::PermissionsPage;
 use super::{choices, grants};
 use crate::view::View;

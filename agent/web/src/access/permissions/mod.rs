@@ -7,10 +7,10 @@
 mod actions;
 mod can_i;
 mod choices;
-mod confirm;
-mod draft;
+mod forms;
 mod grants;
 mod groups;
+mod layout;
 mod pool_actions;
 mod pools;
 mod realms;
@@ -34,8 +34,8 @@ use peerage_server::api::Agent;
 use serde::Deserialize;
 
 use self::can_i::PermissionCheckQuery;
-use self::confirm::AccessConfirmation;
-use self::draft::{PageForms, RejectedForm, SubmittedFields};
+use self::forms::{PageForms, RejectedForm, SubmittedFields};
+use self::layout::AccessConfirmation;
 use self::return_to::PermissionsPage;
 use self::tabs::Tab;
 pub(crate) use self::tokens::{render_own_tokens_panel, render_revoke_tokens_checkbox};
@@ -137,7 +137,7 @@ async fn render_confirmation_page(
 ) -> Response {
     match build_confirmation(view, action, id).await {
         Some(confirmation) => {
-            confirm::render_confirmation(view, action, id, return_page, &confirmation, error)
+            layout::render_confirmation(view, action, id, return_page, &confirmation, error)
         }
         // The item was not found, for example because another user has already removed it.
         None => {
@@ -255,7 +255,7 @@ async fn render_overview(
     let content = html! {
         (tab.render_bar(view, may_list_all))
         div.stack {
-            (draft::render_unshown_error(view, rejected))
+            (forms::render_unshown_error(view, rejected))
             (panel)
             (choices::render_user_suggestions(view).await)
             (choices::render_privilege_suggestions())
@@ -296,7 +296,7 @@ async fn render_guest_permissions(
     let forms = PageForms { page: &PermissionsPage::Guest(guest.to_owned()), rejected };
     let content = html! {
         header.head { div { h2 { (Page::Permissions.label(view.language)) } ul.facts { li { code.break { (detail.path) } } } } }
-        div.stack { (grants::render_grants_panel(view, forms, &grants, &detail.path).await) (draft::render_unshown_error(view, rejected)) }
+        div.stack { (grants::render_grants_panel(view, forms, &grants, &detail.path).await) (forms::render_unshown_error(view, rejected)) }
     };
     let response = view.render_guest_layout(&detail.guest, &content);
     with_error_status(rejected.map(|rejected| &rejected.error), response)

@@ -5,7 +5,7 @@ use peerage_api::ApiResult;
 use peerage_api::access::pools::{AddPool, AddPoolGuest, RemovePool, RemovePoolGuest, SetPool};
 use peerage_api::guests::GetGuest;
 
-use super::draft::SubmittedFields;
+use super::forms::SubmittedFields;
 use super::return_to::PermissionsPage;
 use crate::menu::Page;
 use crate::view::View;

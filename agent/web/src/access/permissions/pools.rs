@@ -11,7 +11,7 @@ use peerage_api::guests::{Guest, ListGuests};
 use peerage_api::text::url_encoded;
 use peerage_server::api::Agent;
 
-use super::draft::{PageForms, RejectedForm, render_unshown_error};
+use super::forms::{PageForms, RejectedForm, render_unshown_error};
 use super::return_to::PermissionsPage;
 use super::{choices, grants, pool_actions};
 use crate::icons::Icon;

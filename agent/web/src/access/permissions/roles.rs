@@ -5,8 +5,8 @@ use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
 use peerage_api::access::{ListRoles, Role};
 
-use super::confirm::{AccessConfirmation, render_item_page};
-use super::draft::{FormRenderer, PageForms, RejectedForm};
+use super::forms::{FormRenderer, PageForms, RejectedForm};
+use super::layout::{AccessConfirmation, render_item_page};
 use super::return_to::PermissionsPage;
 use crate::view::View;
 use crate::widgets::table::{Column, SortKey};

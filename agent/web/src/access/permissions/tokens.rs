@@ -8,8 +8,8 @@ use peerage_api::ApiResult;
 use peerage_api::access::{CreateToken, Token};
 
 use super::choices::USERS;
-use super::confirm::AccessConfirmation;
-use super::draft::{FormRenderer, PageForms, RejectedForm, SubmittedFields};
+use super::forms::{FormRenderer, PageForms, RejectedForm, SubmittedFields};
+use super::layout::AccessConfirmation;
 use super::return_to::PermissionsPage;
 use crate::page::{render_checkbox, render_panel, with_error_status};
 use crate::view::View;

@@ -7,8 +7,8 @@ use peerage_api::access::{
     Group, ListGroups, ListSessions, ListTokens, ListUsers, Token, User, UserDetails,
 };
 
-use super::confirm::render_item_page;
-use super::draft::{PageForms, RejectedForm};
+use super::forms::{PageForms, RejectedForm};
+use super::layout::render_item_page;
 use super::return_to::PermissionsPage;
 use super::{choices, grants, tokens, users};
 use crate::access::sessions;

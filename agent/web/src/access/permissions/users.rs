@@ -4,8 +4,8 @@ use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
 use peerage_api::access::{Group, User, UserDetails};
 
-use super::confirm::AccessConfirmation;
-use super::draft::PageForms;
+use super::forms::PageForms;
+use super::layout::AccessConfirmation;
 use super::return_to::PermissionsPage;
 use crate::view::View;
 use crate::widgets::input::Input;

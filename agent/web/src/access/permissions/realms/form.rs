@@ -17,7 +17,7 @@ use super::list::{
     FORM_PATH, MANAGE, find_realm, render_realm_layout, render_redirect_urls, type_label,
 };
 use crate::access::origin::Origin;
-use crate::access::permissions::draft::original_field_name;
+use crate::access::permissions::forms::original_field_name;
 use crate::access::permissions::tabs::Tab;
 use crate::page::{render_checkbox, render_field};
 use crate::view::View;

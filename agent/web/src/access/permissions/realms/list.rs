@@ -9,7 +9,7 @@ use peerage_api::access::realms::{ListRealms, RealmDetails, RealmType};
 use peerage_api::monitor::doctor::{Finding, Level};
 use peerage_api::{ApiError, ErrorCode};
 
-use crate::access::permissions::confirm::AccessConfirmation;
+use crate::access::permissions::layout::AccessConfirmation;
 use crate::access::permissions::return_to::PermissionsPage;
 use crate::access::permissions::tabs::Tab;
 use crate::page::with_error_status;

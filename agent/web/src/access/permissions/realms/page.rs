@@ -15,7 +15,7 @@ use super::list::{
     render_status, type_label,
 };
 use crate::access::origin::Origin;
-use crate::access::permissions::draft::SubmittedFields;
+use crate::access::permissions::forms::SubmittedFields;
 use crate::access::permissions::return_to::PermissionsPage;
 use crate::access::permissions::users::render_account_status;
 use crate::page::{render_checkbox, try_page};

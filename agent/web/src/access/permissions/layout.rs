@@ -5,7 +5,7 @@ use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::ApiError;
 
-use super::draft::{RejectedForm, render_unshown_error};
+use super::forms::{RejectedForm, render_unshown_error};
 use super::return_to::PermissionsPage;
 use crate::menu::Page;
 use crate::page::with_error_status;
