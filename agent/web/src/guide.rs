@@ -17,7 +17,6 @@ use crate::widgets::markdown::render_events;
 /// Starts the ID of a heading, which could otherwise equal one that a style or a script uses.
 const ID_PREFIX: &str = "section-";
 
-/// Shows the table of contents.
 pub(super) async fn show_table_of_contents(view: View) -> Response {
     let title = view.messages().shell.guide;
     let content = html! {
@@ -37,7 +36,6 @@ pub(super) async fn show_table_of_contents(view: View) -> Response {
     view.render_page(title, Width::Wide, &content)
 }
 
-/// Shows one topic.
 pub(super) async fn show_topic(view: View, Path(name): Path<String>) -> Response {
     let Some(topic) = Topic::named(&name) else {
         let message = format!("the guide has no topic {name:?}");

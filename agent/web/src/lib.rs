@@ -48,8 +48,8 @@ use peerage_server::api::Agent;
 use peerage_types::id::NodeId;
 
 use self::access::{account, administrator, identity, oidc, permissions, sign_in, totp};
+use self::page::redirect_home;
 use self::summary::checklist;
-use crate::page::redirect_home;
 
 /// Middleware that redirects unauthenticated users to the sign-in page, with a return URL.
 async fn require_sign_in(

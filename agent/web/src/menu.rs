@@ -206,7 +206,6 @@ impl Page {
 /// user gets it.
 type Tab = (&'static str, &'static str, Icon, bool);
 
-/// An entry of the menu.
 struct Entry {
     url: String,
     label: &'static str,

@@ -33,7 +33,6 @@ const GUESTS_MAX: usize = 30;
 /// Maximum number of storages in the tree.
 const STORAGES_MAX: usize = 20;
 
-/// An entry of the tree.
 enum SidebarEntry<'m> {
     /// One member.
     Leaf(&'m NodeOutline),

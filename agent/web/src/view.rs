@@ -34,7 +34,6 @@ use super::impersonate;
 pub(super) const LANGUAGE: &str = "language";
 pub(super) const THEME: &str = "theme";
 
-/// The colour theme of the web UI.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Theme {
     Light,

@@ -20,7 +20,6 @@ pub(crate) async fn show_account(view: View) -> Response {
     render_account_page(&view, None, true).await
 }
 
-/// The fields of the session and password forms.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct AccountForm {

@@ -9,10 +9,8 @@ use peerage_api::cluster::node::{IdentityReset, ResetIdentity};
 use crate::page::{Width, with_error_status};
 use crate::view::View;
 
-/// URL path of the page.
 pub(crate) const PATH: &str = "/new-identity";
 
-/// Shows the confirmation form.
 pub(crate) async fn show_reset_form(view: View) -> Response {
     match view.agent.names().1 {
         // A node in a cluster must leave it before resetting its identity, so redirect to the start

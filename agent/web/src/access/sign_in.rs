@@ -45,7 +45,6 @@ impl SignInRedirect {
     }
 }
 
-/// The fields of the sign-in forms.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct SignInForm {

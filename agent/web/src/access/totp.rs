@@ -11,10 +11,8 @@ use crate::page::{Width, render_field, render_panel, try_page, with_error_status
 use crate::view::View;
 use crate::widgets::qr::render_qr;
 
-/// URL path of the page.
 pub(crate) const PATH: &str = "/account/codes";
 
-/// The fields of the TOTP forms.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct TotpForm {

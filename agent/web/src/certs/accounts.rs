@@ -38,7 +38,6 @@ pub(super) enum AcmeAccountAction {
     Remove,
 }
 
-/// The fields of the account forms.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct AcmeAccountForm {

@@ -16,7 +16,6 @@ use crate::view::View;
 pub(super) const FINISH: &str = "/ca/finish";
 pub(super) const ROOTS: &str = "/ca/root.crt";
 
-/// The fields of the CA forms.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct CaForm {

@@ -35,7 +35,6 @@ pub(super) enum CertAction {
     Remove,
 }
 
-/// The parameters from the query or a form.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct CertParams {

@@ -32,7 +32,6 @@ const INBOX_ROWS: usize = 10;
 /// Maximum number of characters of a certificate's names in a row.
 const NAMES_CHARS_MAX: usize = 80;
 
-/// The query parameters of the list.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct CertListQuery {

@@ -19,7 +19,6 @@ use crate::widgets::input::{FieldError, Input, bad_request};
 /// The path prefix of the form. The provider's name follows.
 pub(super) const FORM: &str = "/acme/providers";
 
-/// The contents of the form.
 struct ProviderForm {
     provider: DnsProvider,
     name: String,

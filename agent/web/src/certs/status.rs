@@ -47,7 +47,6 @@ pub(super) fn describe_use(view: &View, cert: &Cert) -> String {
     }
 }
 
-/// Returns a string field of a certificate.
 pub(super) fn string_field<'c>(cert: &'c Cert, field: &str) -> Option<&'c str> {
     cert.fields.get(field)?.as_str()
 }

@@ -29,7 +29,6 @@ const VALUE_CHARS_MAX: usize = 120;
 /// The selectable time ranges, in hours.
 const RANGE_HOURS: [u64; 3] = [2, 24, 7 * 24];
 
-/// The parameters from the query or the form.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct AuditLogQuery {

@@ -41,13 +41,11 @@ struct JoinForm {
     is_pasted: bool,
 }
 
-/// The outcome of the pre-join checks.
 enum JoinCheckOutcome {
     /// The checks were not run, because the form is incomplete.
     NotYet,
     /// The script is about to ask for the checks.
     Deferred,
-    /// The checks timed out.
     TimedOut,
     Done(ApiResult<JoinChecks>),
 }

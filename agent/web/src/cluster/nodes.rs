@@ -18,7 +18,6 @@ use crate::widgets::tag_style::render_tags;
 /// selector.
 const KEYS: [&str; 1] = ["path"];
 
-/// The query parameters of the list.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct NodeListQuery {

@@ -62,7 +62,6 @@ impl OwnAddresses {
         Some(SetLinks { links: links.collect(), try_for: None })
     }
 
-    /// Renders the address fields.
     pub(super) fn render_address_fields(&self, view: &View, current_links: &Links) -> Markup {
         let labels = &view.messages().join;
         let current_links = &current_links.links;

@@ -18,10 +18,8 @@ use crate::settings::trial::TRY_SECONDS;
 use crate::view::View;
 use crate::widgets::input::bad_request;
 
-/// URL path of the page.
 pub(crate) const PATH: &str = "/links";
 
-/// The fields of the links form.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct LinksForm {

@@ -28,7 +28,6 @@ const FINDINGS_MAX: usize = 4;
 const SLOW_MS: f64 = 1.0;
 const SLOWER_MS: f64 = 5.0;
 
-/// The query parameters of the page.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct ReachabilityQuery {

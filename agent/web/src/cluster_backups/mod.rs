@@ -25,7 +25,6 @@ use crate::widgets::input::bad_request;
 /// URL path of the page and of the download.
 const PATH: &str = "/backup";
 
-/// The download form.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct BackupForm {

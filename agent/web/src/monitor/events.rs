@@ -40,7 +40,6 @@ const NODES: [&str; 13] = [
 ];
 const RIGHTS: [&str; 3] = ["access", "signed-in", "sign-in-failed"];
 
-/// The query parameters of the page.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct EventListQuery {

@@ -301,7 +301,6 @@ impl RawForm<'_> {
         value.map(|value| format_field(self.path, &row.field, value)).unwrap_or_default()
     }
 
-    /// Renders the preview of a write.
     async fn render_preview(self, error: Option<&ApiError>) -> Response {
         let Self { view, path, rows, .. } = self;
         let labels = &view.messages().settings;

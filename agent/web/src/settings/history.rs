@@ -21,7 +21,6 @@ use crate::widgets::value::format_value;
 /// Maximum number of changes listed, newest first.
 const SHOWN_MAX: usize = 500;
 
-/// The query parameters of the page.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct HistoryQuery {

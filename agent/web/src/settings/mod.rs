@@ -56,7 +56,6 @@ const SHOWN_MAX: usize = 500;
 /// Maximum number of characters searched in a document's fields.
 const SEARCHED_CHARS_MAX: usize = 4000;
 
-/// The query parameters of the page.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct SettingsListQuery {

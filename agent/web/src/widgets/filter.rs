@@ -5,7 +5,6 @@ use std::cell::OnceCell;
 /// Maximum number of filter terms. The rest are ignored to bound the cost.
 const WORDS_MAX: usize = 8;
 
-/// A parsed list filter.
 pub(crate) struct Filter<'f>(Vec<(Option<&'f str>, String)>);
 
 impl<'f> Filter<'f> {

@@ -19,9 +19,6 @@ pub(super) const NEEDS_CONFIRMATION: [&str; 6] =
     ["remove-realm", "end", "revoke", "remove-user", "remove-group", "remove-role"];
 
 /// Runs the action of a submitted form.
-///
-/// # Errors
-/// The operation fails, or the page has no such form.
 pub(super) async fn run_form_action(
     view: &View,
     action: &str,

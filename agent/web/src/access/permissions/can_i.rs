@@ -9,7 +9,6 @@ use super::choices::{PATHS, RIGHTS, USERS};
 use crate::impersonate::resolve_user_id;
 use crate::view::View;
 
-/// The query parameters of the check.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct PermissionCheckQuery {

@@ -38,7 +38,6 @@ pub(super) async fn render_user_suggestions(view: &View) -> Markup {
     render_datalist(USERS, users.into_iter().map(|user| format!("user:{}", user.name)))
 }
 
-/// Renders the suggestions for privileges.
 pub(super) fn render_privilege_suggestions() -> Markup {
     render_datalist(RIGHTS, Privilege::all().map(|privilege| privilege.to_string()))
 }

@@ -12,7 +12,6 @@ use crate::page::render_field;
 use crate::view::View;
 use crate::widgets::input::{FieldError, Input, bad_request, non_empty};
 
-/// The submitted fields of a form.
 #[derive(Debug, Default, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct SubmittedFields(Vec<(String, String)>);
@@ -38,7 +37,6 @@ impl SubmittedFields {
         self.0.iter().filter(move |field| field.0 == name).map(|field| field.1.as_str())
     }
 
-    /// Returns all values of a multi-value field as owned strings.
     pub(super) fn all_values_owned(&self, name: &str) -> Vec<String> {
         self.all_values(name).map(str::to_owned).collect()
     }
@@ -56,7 +54,6 @@ impl SubmittedFields {
         text.parse::<Span>().map(Some).map_err(|error| bad_request(error).at(name))
     }
 
-    /// Returns the page that the form was submitted from.
     pub(super) fn return_page(&self) -> PermissionsPage {
         PermissionsPage::parse(self.field_value("from"))
     }
@@ -67,9 +64,7 @@ pub(super) fn original_field_name(name: &str) -> String {
     format!("was-{name}")
 }
 
-/// A rejected form submission.
 pub(super) struct RejectedForm {
-    /// The name of the form.
     pub(super) form_name: String,
     pub(super) submitted: SubmittedFields,
     pub(super) error: ApiError,

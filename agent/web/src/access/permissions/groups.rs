@@ -19,7 +19,6 @@ fn can_modify_groups(view: &View) -> bool {
     view.is_allowed(Privilege::AccessModify.on(Resource::Root))
 }
 
-/// Renders the panel that lists all groups.
 pub(super) fn render_groups_panel(view: &View, forms: PageForms<'_>, groups: &[Group]) -> Markup {
     let labels = &view.messages().permissions;
     let form = forms.form(view, "group");
@@ -178,7 +177,6 @@ fn render_nested_groups_panel(
     }
 }
 
-/// Builds the confirmation for removing a group.
 pub(super) fn build_removal_confirmation(view: &View, group: &Group) -> AccessConfirmation {
     let labels = &view.messages().permissions;
     let title = (labels.remove_title)(&group.name);

@@ -11,12 +11,9 @@ use crate::menu::Page;
 use crate::page::with_error_status;
 use crate::view::View;
 
-/// The content of a confirmation page.
 pub(super) struct AccessConfirmation {
     pub(super) title: String,
-    /// The explanation of the consequences.
     pub(super) explanation: Markup,
-    /// The label of the confirm button.
     pub(super) button: String,
     /// The label of the button that applies the action temporarily, as a trial. `None` if the
     /// action does not support that.

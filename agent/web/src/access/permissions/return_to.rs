@@ -16,17 +16,13 @@ pub(super) enum PermissionsPage {
     All,
     /// The account page of the signed-in user.
     Own,
-    /// The page of a user.
     User(String),
-    /// The page of a group.
     Group(String),
-    /// The page of a role.
     Role(String),
     /// The permissions of a guest, given as `NODE/ENGINE/KEY`.
     Guest(String),
     /// The list of pools.
     Pools,
-    /// The page of a pool.
     Pool(String),
 }
 
@@ -60,7 +56,6 @@ impl PermissionsPage {
         }
     }
 
-    /// Returns the URL path of the page.
     pub(super) fn path(&self) -> String {
         match self {
             Self::All => Page::Permissions.path().to_owned(),
@@ -89,7 +84,6 @@ impl PermissionsPage {
         }
     }
 
-    /// Renders the hidden field that names this page.
     pub(super) fn render_hidden_return_field(&self) -> Markup {
         html! { input type="hidden" name="from" value=(self.to_form_value()); }
     }

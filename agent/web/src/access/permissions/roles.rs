@@ -21,7 +21,6 @@ pub(super) fn describe_role(view: &View, role: &Role) -> String {
     if role.built_in { view.translate(comment) } else { comment.to_owned() }
 }
 
-/// Renders the panel that lists all roles.
 pub(super) fn render_roles_panel(view: &View, forms: PageForms<'_>, roles: &[Role]) -> Markup {
     let labels = &view.messages().permissions;
     let form = forms.form(view, "role");
@@ -104,7 +103,6 @@ pub(super) async fn render_role_page(
     render_item_page(view, &role.name, &facts, may_modify.then_some(remove), &panels, rejected)
 }
 
-/// Builds the confirmation for removing a role.
 pub(super) fn build_removal_confirmation(view: &View, role: &Role) -> AccessConfirmation {
     let labels = &view.messages().permissions;
     let title = (labels.remove_title)(&role.name);

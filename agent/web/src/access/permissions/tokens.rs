@@ -169,7 +169,6 @@ pub(super) fn render_rejected_token_form(view: &View, rejected: &RejectedForm) -
     with_error_status(Some(&rejected.error), response)
 }
 
-/// Builds the confirmation for revoking a token.
 pub(super) fn build_revocation_confirmation(view: &View, token: &Token) -> AccessConfirmation {
     let labels = &view.messages().permissions;
     let title = (labels.revoke_title)(&token.name);

@@ -84,7 +84,6 @@ fn render_add_user_form(view: &View, forms: PageForms<'_>, groups: &[Group]) -> 
     form.render_collapsible_form(labels.add_user, &fields, labels.add_it)
 }
 
-/// Builds the confirmation for removing a user.
 pub(super) fn build_removal_confirmation(view: &View, user: &User) -> AccessConfirmation {
     let labels = &view.messages().permissions;
     let title = (labels.remove_title)(&user.name);

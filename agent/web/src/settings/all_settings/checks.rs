@@ -9,7 +9,6 @@ use peerage_api::{ApiResult, Operation as _};
 use super::render_all_settings_page;
 use crate::view::View;
 
-/// URL path of the page.
 pub(crate) const PATH: &str = "/checks";
 
 pub(crate) async fn show_checks(view: View) -> Response {

@@ -19,10 +19,8 @@ use crate::page::render_field;
 use crate::settings::impact::{read_states, render_impact};
 use crate::view::View;
 
-/// URL path of the page.
 pub(crate) const PATH: &str = "/import";
 
-/// The fields of the import form.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct ImportForm {

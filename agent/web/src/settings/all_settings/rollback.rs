@@ -21,10 +21,8 @@ use crate::settings::impact::{read_states, render_impact};
 use crate::view::View;
 use crate::widgets::input::bad_request;
 
-/// URL path of the page.
 pub(crate) const PATH: &str = "/earlier";
 
-/// The fields of the rollback form.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct RollbackForm {

@@ -54,7 +54,6 @@ impl Changes {
     }
 }
 
-/// The state of a form.
 #[derive(Debug)]
 pub(crate) struct Draft {
     pub(crate) section: &'static Section,
