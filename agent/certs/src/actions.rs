@@ -42,7 +42,7 @@ impl CertContext {
             // enough.
             let mut failure = case.failure_entry(&error.to_string(), self.now_ms(), 0);
             failure.retry_ms = failure.at_ms;
-            self.write_record(&case.slot, vec![Entry::Trouble(Some(failure))]).await?;
+            self.write_record(&case.slot, vec![Entry::Failure(Some(failure))]).await?;
         }
         result
     }
@@ -126,7 +126,7 @@ impl CertContext {
         let replaces = case.record.serial().map(str::to_owned);
         let charged = case.buckets_of_issuance();
         let written = self.update_record(&case.slot, move |latest| {
-            let mut entries = vec![Entry::Order(None), Entry::Trouble(None)];
+            let mut entries = vec![Entry::Order(None), Entry::Failure(None)];
             if let Source::Acme { directory, .. } = &issued.source {
                 entries.push(Entry::Spent(latest.usage_after(directory, charged)));
             }

@@ -391,7 +391,7 @@ impl OrderAttempt<'_> {
             let spent = latest.usage_after(&directory, limits_consumed);
             let entries = [
                 Entry::Order(Some(order)),
-                Entry::Trouble(Some(failed_attempt)),
+                Entry::Failure(Some(failed_attempt)),
                 Entry::Spent(spent),
             ];
             is_current_attempt(latest, attempt_id).then(|| entries.into())

@@ -31,44 +31,42 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+pub use bulk::BulkRoute;
 use bytes::Bytes;
+use paths::dial::Dialler;
+pub use paths::dial::{Addresses, DialError};
+use paths::relay::RelaySocket;
+pub use peer::limits::PerPeerLimits;
+pub use peer::outbox::OUTBOX_BYTES_MAX;
+pub use peer::router::{BulkConnection, Datagram, Frame, IncomingJoin, Message, Router, Session};
+pub use peer::stats::{Event, PeerStatus, Totals};
+use peerage_base::resolver::Resolver;
 use peerage_base::task::spawn;
+pub use peerage_cluster::mesh::{Path, RosterAddrs};
 use peerage_cluster::wire::{ALPN_JOIN, CloseCode, StreamKind};
 use peerage_types::address::Address;
 use peerage_types::id::NodeId;
 use peerage_types::identity::Keypair;
 use peerage_types::links::NAMES_MAX;
-use quinn::{Connection, RecvStream, SendStream};
-use tokio::sync::broadcast;
-
-pub use bulk::BulkRoute;
-pub use paths::dial::{Addresses, DialError};
-pub use peer::limits::PerPeerLimits;
-pub use peer::outbox::OUTBOX_BYTES_MAX;
-pub use peer::router::{BulkConnection, Datagram, Frame, IncomingJoin, Message, Router, Session};
-pub use peer::stats::{Event, PeerStatus, Totals};
-pub use peerage_cluster::mesh::{Path, RosterAddrs};
+use pool::pending::Outgoing;
+use pool::{Pool, accept, icmp_refused, relay};
 pub use preauth::PendingJoin;
+use quinn::{Connection, RecvStream, SendStream};
 pub use rpc::{RpcError, write_response};
 pub use tcp_upgrade::{DataPath, TcpDataStream, TcpError, TcpFallback, TcpUpgrade};
+use tokio::sync::broadcast;
 pub use wire::buffers::SOCKET_BUFFER_BYTES;
 pub use wire::congestion_observer::widen_window_for_snapshot;
 pub use wire::disconnect::DisconnectReason;
+use wire::endpoint;
 pub use wire::endpoint::{Bind, IDLE_TIMEOUT, Underlay};
 pub use wire::frames::{FrameError, read_frame, write_frame};
 pub use wire::gate::{ClosedGate, Gate, Verdict};
 pub use wire::mtu::{small_mtu_hint, small_mtu_problem};
 pub use wire::socket::Refusals;
 pub use wire::timer::QuicRuntime;
-pub use wire::tls::joining_binding;
-
-use paths::dial::Dialler;
-use paths::relay::RelaySocket;
-use peerage_base::resolver::Resolver;
-use pool::pending::Outgoing;
-use pool::{Pool, accept, icmp_refused, relay};
-use wire::endpoint;
 use wire::tls::Identity;
+pub use wire::tls::joining_binding;
 
 /// Capacity of the event channel. A subscriber that lags further misses the oldest events.
 const EVENTS_MAX: usize = 1024;
@@ -103,7 +101,7 @@ impl Mesh {
             endpoint::create_endpoint(underlay, keypair, &identity)?;
         let relay_transport = Arc::new(endpoint::transport_config(false));
         let (events, _) = broadcast::channel(EVENTS_MAX);
-        let messages = router.messages(StreamKind::Detour, relay::INBOX_MAX);
+        let messages = router.messages(StreamKind::Relay, relay::INBOX_MAX);
         let pool = Arc::new(Pool::new(
             keypair.clone(),
             Dialler {

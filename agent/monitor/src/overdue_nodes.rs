@@ -80,17 +80,17 @@ pub async fn run(node: Arc<Node>) {
         let _ = timeout(CHECK_INTERVAL, events.changed()).await;
         let Some(membership) = node.membership() else { continue };
         let roster = membership.roster();
-        let marks = membership.marks();
+        let labels = membership.labels();
         let now = node.now();
         let mono_ms = now.mono.as_millis() as u64;
         absences.0.retain(|id, _| roster.is_current(id));
         let is_watched =
-            |id: &NodeId| marks.maintenance(id).is_some() || absences.0.contains_key(id);
+            |id: &NodeId| labels.maintenance(id).is_some() || absences.0.contains_key(id);
         let watched = Vec::from_iter(roster.others(membership.me).filter(is_watched));
         for id in watched {
             let state =
                 membership.members.status(&id).map_or(State::Unknown, |status| status.state);
-            let Some(why) = absences.observe(id, state, marks.maintenance(&id), mono_ms) else {
+            let Some(why) = absences.observe(id, state, labels.maintenance(&id), mono_ms) else {
                 continue;
             };
             let name = roster.name_of(&id);

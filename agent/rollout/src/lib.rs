@@ -167,7 +167,7 @@ async fn end_shutdown(
     let Some(step) = records.last_step(&membership.me).filter(|step| step.is_shut_down) else {
         return;
     };
-    let by = membership.marks().maintenance(&membership.me).map(|mark| mark.by.clone());
+    let by = membership.labels().maintenance(&membership.me).map(|mark| mark.by.clone());
     let plan = Plan {
         command: SHUTDOWN.to_owned(),
         drain: step.drains,
@@ -211,10 +211,10 @@ fn failure_notice(
         return None;
     }
     let failed = progress.current?;
-    let marks = membership.marks();
+    let labels = membership.labels();
     let candidates = membership.members.alive().into_iter().chain([membership.me]);
     let reporter = candidates
-        .min_by_key(|node| (marks.maintenance(node).is_some(), *node == failed, *node))?;
+        .min_by_key(|node| (labels.maintenance(node).is_some(), *node == failed, *node))?;
     let message = format!("the rollout has stopped at {}", roster.name_of(&failed));
     let hint = "`peerage rollout status` shows why; then continue or cancel it";
     (reporter == membership.me).then(|| NoticeText::new(message, hint))

@@ -48,7 +48,7 @@ impl RolloutMaintenance<'_> {
         let guests = drains.plan_drain(self.membership).await;
         let guard = drains.begin(&drain).await?;
         let report = drains
-            .drain_with(&drain, guests, guard, self.plan.migrate.then_some(self.guests))
+            .drain_for_rollout(&drain, guests, guard, self.plan.migrate.then_some(self.guests))
             .await?;
         match report.is_complete() {
             true => Ok(()),
@@ -62,29 +62,30 @@ impl RolloutMaintenance<'_> {
         let me = &self.membership.me;
         let mark =
             Maintenance::in_phase(None, Phase::Marked, (&self.plan.by, self.reason()), now_ms);
-        self.membership.marks().maintenance(me).is_none().then(|| mark.edit(me))
+        self.membership.labels().maintenance(me).is_none().then(|| mark.edit(me))
     }
 
     /// Returns the edit that changes the mark of a shutdown, which hides a crash for good, into that
     /// of a rollout.
     pub(super) fn powered_on_edit(&self) -> Option<(Path, Edit)> {
-        let marks = self.membership.marks();
+        let labels = self.membership.labels();
         let me = &self.membership.me;
-        let mark = marks.maintenance(me).filter(|mark| mark.reason == Maintenance::SHUT_DOWN)?;
+        let mark = labels.maintenance(me).filter(|mark| mark.reason == Maintenance::SHUT_DOWN)?;
         Some(Maintenance { reason: Maintenance::IN_ROLLOUT.to_owned(), ..mark.clone() }.edit(me))
     }
 
     /// Ends the maintenance if a rollout began it. Only a rollout that may stop guests starts them.
     pub(super) async fn end(&self) -> Result<(), StepError> {
-        let marks = self.membership.marks();
+        let labels = self.membership.labels();
         let me = &self.membership.me;
-        let is_own_mark = marks.maintenance(me).is_some_and(is_of_rollout);
-        if !is_own_mark || (!self.plan.drain && !marks.stopped(me).is_empty()) {
+        let is_own_mark = labels.maintenance(me).is_some_and(is_of_rollout);
+        if !is_own_mark || (!self.plan.drain && !labels.stopped(me).is_empty()) {
             return Ok(());
         }
         info!(starts_guests = self.plan.drain, "ending this node's maintenance");
         let guests_to_start = self.plan.drain.then_some(self.guests);
-        let report = self.guests.drains.resume_with(&self.request(), guests_to_start).await?;
+        let report =
+            self.guests.drains.resume_for_rollout(&self.request(), guests_to_start).await?;
         if report.is_complete() { Ok(()) } else { Err(StepError::GuestsNotStarted) }
     }
 
@@ -93,8 +94,8 @@ impl RolloutMaintenance<'_> {
     }
 
     fn request(&self) -> Drain {
-        let marks = self.membership.marks();
-        let foreign = marks.maintenance(&self.membership.me).filter(|mark| !is_of_rollout(mark));
+        let labels = self.membership.labels();
+        let foreign = labels.maintenance(&self.membership.me).filter(|mark| !is_of_rollout(mark));
         Drain {
             membership: self.membership.clone(),
             actor: Actor::agent(),

@@ -57,7 +57,7 @@ impl<'a> StepRecorder<'a> {
         let me = membership.me;
         let now_ms = node.now().wall_ms;
         let had_peers = !membership.members.alive().is_empty();
-        let was_in_maintenance = membership.marks().maintenance(&me).is_some();
+        let was_in_maintenance = membership.labels().maintenance(&me).is_some();
         let claim = membership.replica.transact(Actor::agent(), true, move |replica, views| {
             let records = RolloutRecords::of(replica);
             let is_turn = records.is_turn_of(&me, |node| views.roster.is_current(node), now_ms);

@@ -151,7 +151,7 @@ pub(crate) async fn assemble_with_queues(
         let roster = memberships.borrow().as_ref().map(|membership| membership.roster());
         match roster.as_ref().and_then(|roster| roster.member(&peer)) {
             Some(member) => {
-                RosterAddrs { told: member.addresses.clone(), seen: member.seen.clone() }
+                RosterAddrs { advertised: member.addresses.clone(), seen: member.seen.clone() }
             }
             None => RosterAddrs::default(),
         }

@@ -89,9 +89,9 @@ impl Vms {
                 hosts.insert(host);
             }
         }
-        let marks = membership.marks();
+        let labels = membership.labels();
         for member in membership.roster().all() {
-            if !marks.tags_of_guest(&member.id, vm.engine(), vm.as_str()).is_empty() {
+            if !labels.tags_of_guest(&member.id, vm.engine(), vm.as_str()).is_empty() {
                 hosts.insert(member.id);
             }
         }
@@ -222,7 +222,7 @@ fn removal_edits(
     removed: &[GuestKey],
     stamp: &AuditStamp,
 ) -> Edits {
-    let Views { access, marks, .. } = views;
+    let Views { access, labels, .. } = views;
 
     // A VM can have grants and tags on each node that it has migrated between.
     let mut hosted_guests = Vec::new();
@@ -245,8 +245,8 @@ fn removal_edits(
         }
     }
     for (host, guest) in hosted_guests {
-        let tags_to_remove = marks.tags_of_guest(&host, guest.engine, &guest.key);
-        if let Ok(Some(edit)) = marks.tag_edit(&host, Some(guest), (&[], tags_to_remove)) {
+        let tags_to_remove = labels.tags_of_guest(&host, guest.engine, &guest.key);
+        if let Ok(Some(edit)) = labels.tag_edit(&host, Some(guest), (&[], tags_to_remove)) {
             edits.push(edit);
         }
     }
@@ -269,7 +269,7 @@ fn removal_edits(
 /// Returns the edit that takes removed VMs off the list of guests that a drain has stopped.
 fn drain_edit(views: &Views, me: NodeId, removed: &[GuestKey]) -> Option<(Path, Edit)> {
     let removed_stops =
-        views.marks.stopped(&me).iter().filter(|drained| removed.contains(&drained.guest));
+        views.labels.stopped(&me).iter().filter(|drained| removed.contains(&drained.guest));
     let mut edits = removed_stops.map(|drained| drained.end(&me));
 
     // A transaction edits each document once, so the edits are merged.

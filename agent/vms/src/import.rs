@@ -151,7 +151,7 @@ impl Vms {
                 edits.extend(access.deny_through_pool_edits(stamp.by, &guest, original_pools));
             }
             if part == InheritedPart::All
-                && let Ok(edit) = views.marks.tag_edit(&stamp.by, Some(&guest), (tags, &[]))
+                && let Ok(edit) = views.labels.tag_edit(&stamp.by, Some(&guest), (tags, &[]))
             {
                 edits.extend(edit);
             }

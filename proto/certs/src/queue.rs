@@ -184,7 +184,7 @@ impl Fleet {
         record: &'r Record,
         account: &str,
     ) -> Option<&'r FailedAttempt> {
-        record.trouble.as_ref().filter(|failure| {
+        record.failure.as_ref().filter(|failure| {
             failure.pause_ms > 0
                 && failure.account.as_deref() == Some(account)
                 && self.is_plausible_timestamp(failure.at_ms)

@@ -313,7 +313,7 @@ impl<'f> CertCase<'f> {
     /// Returns the latest failure, unless the settings have changed or a user requested a retry
     /// since.
     pub fn last_failure(&self) -> Option<&'f FailedAttempt> {
-        self.record.trouble.as_ref().filter(|failure| {
+        self.record.failure.as_ref().filter(|failure| {
             failure.basis == self.retry_trigger_hash()
                 && self.fleet.is_plausible_timestamp(failure.at_ms)
         })

@@ -76,7 +76,7 @@ pub struct Record {
     /// coordinating node.
     pub permit: Option<Permit>,
     /// The latest failure since the last certificate.
-    pub trouble: Option<FailedAttempt>,
+    pub failure: Option<FailedAttempt>,
     /// The CA's renewal window for the current certificate.
     pub window: Option<Window>,
     /// The latest request to revoke a certificate.
@@ -104,7 +104,7 @@ pub enum Entry {
     Next(Option<Key>, Material),
     Order(Option<Order>),
     Permit(Permit),
-    Trouble(Option<FailedAttempt>),
+    Failure(Option<FailedAttempt>),
     Window(Window),
     Revocation(Revocation),
     Findings(Vec<Finding>),
@@ -130,7 +130,7 @@ impl Record {
             next: next.filter(|next| issued.as_ref().is_none_or(|issued| issued.key.id != next.id)),
             permit: read_field::<Option<Permit>>(document, "permit")
                 .filter(|permit| Some(permit.attempt) == attempt),
-            trouble: read_field::<Option<FailedAttempt>>(document, "trouble")
+            failure: read_field::<Option<FailedAttempt>>(document, "trouble")
                 .filter(|failure| failure.after == serial),
             window: read_field::<Option<Window>>(document, "window")
                 .filter(|window| serial.as_ref() == Some(&window.serial)),

@@ -145,7 +145,7 @@ fn pause_scope_depends_on_the_request_kind() {
     let at_ms = fixture.now_ms;
     let failure =
         fixture.view_of(1).case(&slot).unwrap().failure_entry("429", at_ms, at_ms + HOUR_MS);
-    fixture.write_record_entries(&slot, [Entry::Trouble(Some(failure))]);
+    fixture.write_record_entries(&slot, [Entry::Failure(Some(failure))]);
     assert_eq!(minutes(&fixture), [None, Some(60)]);
 }
 
@@ -248,7 +248,7 @@ fn pause_blocks_account_unless_dated_in_the_future() {
         let at_ms = fixture.now_ms + ahead_ms;
         let failure =
             fixture.view_of(1).case(&failed).unwrap().failure_entry("429", at_ms, at_ms + HOUR_MS);
-        fixture.write_record_entries(&failed, [Entry::Trouble(Some(failure))]);
+        fixture.write_record_entries(&failed, [Entry::Failure(Some(failure))]);
         fixture.enqueue_order(1, &other);
         assert_eq!(fixture.permit_queued_orders().len(), permitted);
     }

@@ -336,7 +336,7 @@ impl Host {
 
     fn receive_change(&mut self, change: SignedChange, now: Now) {
         let outputs = self.replica.merge(change, false, now);
-        assert!(!outputs.untaken, "nothing is left out of a change that somebody lacks");
+        assert!(!outputs.has_rejected, "nothing is left out of a change that somebody lacks");
         self.commit_outputs(&outputs);
     }
 }

@@ -242,7 +242,7 @@ impl Notifier {
         );
         let membership = &self.delivery.membership;
         let about = node.as_deref().and_then(|name| Some(membership.roster().holder_of(name)?.id));
-        if about.is_some_and(|node| membership.marks().maintenance(&node).is_some())
+        if about.is_some_and(|node| membership.labels().maintenance(&node).is_some())
             && is_expected_in_maintenance(kind, data)
         {
             return;

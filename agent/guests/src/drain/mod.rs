@@ -126,8 +126,8 @@ impl Drains {
 
     /// Returns what a resume would do now.
     pub fn plan_resume(&self, membership: &Membership) -> DrainReport {
-        let marks = membership.marks();
-        let stopped = marks.stopped(&membership.me).iter().rev();
+        let labels = membership.labels();
+        let stopped = labels.stopped(&membership.me).iter().rev();
         let steps = stopped.map(|stopped| {
             drain_step(&stopped.guest, &stopped.name, StepOutcome::Planned, "it is started")
         });
@@ -136,13 +136,13 @@ impl Drains {
 
     /// Returns an engine that has stopped guests and does not answer, as it may not after a boot.
     pub fn awaited_engine(&self, membership: &Membership) -> Option<Source> {
-        let marks = membership.marks();
+        let labels = membership.labels();
         let inventory = self.local_guests.borrow().inventory.clone();
-        let mut sources = marks.stopped(&membership.me).iter().map(source_of);
+        let mut sources = labels.stopped(&membership.me).iter().map(source_of);
         sources.find(|source| !is_healthy(&inventory, *source))
     }
 
-    /// Puts the node into maintenance, and returns the lock guard for [`Self::drain_with`].
+    /// Puts the node into maintenance, and returns the lock guard for [`Self::drain_for_rollout`].
     ///
     /// # Errors
     /// If a drain or resume is in progress, or the maintenance state cannot be written.
@@ -161,7 +161,7 @@ impl Drains {
     ///
     /// # Errors
     /// If a guest cannot be recorded; it is then not stopped.
-    pub async fn drain_with(
+    pub async fn drain_for_rollout(
         &self,
         drain: &Drain,
         plan: DrainReport,
@@ -173,7 +173,7 @@ impl Drains {
         job.complete(report.map(to_completion))
     }
 
-    /// Like [`Self::drain_with`], but in the background and not as part of a rollout.
+    /// Like [`Self::drain_for_rollout`], but in the background and not as part of a rollout.
     pub fn start_drain(
         self: &Arc<Self>,
         drain: Drain,
@@ -219,11 +219,11 @@ impl Drains {
         let total = planned.len() as u64;
         for (number, step) in (1..).zip(planned) {
             job.set_progress(number - 1, total);
-            let marks = membership.marks();
+            let labels = membership.labels();
             let key = GuestKey { engine: step.engine, key: step.key.clone() };
             let guest = self.local_guests.borrow().inventory.guest(&key).cloned();
 
-            if self.is_resume_waiting() || marks.maintenance(&membership.me).is_none() {
+            if self.is_resume_waiting() || labels.maintenance(&membership.me).is_none() {
                 set_outcome(step, StepOutcome::Failed, INTERRUPTED);
                 continue;
             }
@@ -255,7 +255,7 @@ impl Drains {
             }
 
             job.report(&format!("stopping guest {number} of {total}"));
-            let last_stopped = marks.stopped(&membership.me).last();
+            let last_stopped = labels.stopped(&membership.me).last();
             let turn = last_stopped.map_or(0, |last| last.turn.saturating_add(1));
             self.stop_guest(drain, &guest, turn, step).await?;
             if let Some(why) = obstacle {
@@ -318,7 +318,7 @@ impl Drains {
     ///
     /// # Errors
     /// If the replica cannot be written.
-    pub async fn resume_with(
+    pub async fn resume_for_rollout(
         &self,
         drain: &Drain,
         migrating: Option<&Guests>,
@@ -328,7 +328,7 @@ impl Drains {
         job.complete(report.map(to_completion))
     }
 
-    /// Like [`Self::resume_with`], but in the background and not as part of a rollout.
+    /// Like [`Self::resume_for_rollout`], but in the background and not as part of a rollout.
     pub fn start_resume(
         self: &Arc<Self>,
         drain: Drain,
@@ -371,15 +371,15 @@ impl Drains {
         let _guard = self.wait_to_resume(job).await?;
         let membership = &drain.membership;
         let mut steps = Vec::new();
-        if membership.marks().maintenance(&membership.me).is_none() {
+        if membership.labels().maintenance(&membership.me).is_none() {
             return Ok(self.build_report(membership, steps, Vec::new()));
         }
         self.enter_phase(drain, Phase::Resuming).await?;
 
         let mut delay = Duration::ZERO;
-        let marks = membership.marks();
-        let total = marks.stopped(&membership.me).len() as u64;
-        for (number, stopped) in (1..).zip(marks.stopped(&membership.me).iter().rev()) {
+        let labels = membership.labels();
+        let total = labels.stopped(&membership.me).len() as u64;
+        for (number, stopped) in (1..).zip(labels.stopped(&membership.me).iter().rev()) {
             job.set_progress(number - 1, total);
             // Wait for the startup delay of the previous guest.
             if timeout(delay, job.cancelled()).await.is_ok() {
@@ -453,7 +453,7 @@ impl Drains {
 
         let mut local_guests = self.local_guests.clone();
         loop {
-            let phase = membership.marks().maintenance(&membership.me).map(|mark| mark.phase);
+            let phase = membership.labels().maintenance(&membership.me).map(|mark| mark.phase);
             local_guests.mark_unchanged();
             if phase == Some(Phase::Drained)
                 && let Ok(_guard) = self.lock.try_lock()
@@ -473,7 +473,7 @@ impl Drains {
 
     /// Marks the maintenance as incomplete if it is in one of `phases`. The caller holds the lock.
     async fn mark_incomplete(&self, membership: &Arc<Membership>, phases: &[Phase]) {
-        let phase = membership.marks().maintenance(&membership.me).map(|mark| mark.phase);
+        let phase = membership.labels().maintenance(&membership.me).map(|mark| mark.phase);
         if !phase.is_some_and(|phase| phases.contains(&phase)) {
             return;
         }
@@ -492,7 +492,7 @@ impl Drains {
 
     async fn enter_phase(&self, drain: &Drain, phase: Phase) -> Result<(), ApiError> {
         let Drain { membership, by, reason, .. } = drain;
-        let before = membership.marks().maintenance(&membership.me).cloned();
+        let before = membership.labels().maintenance(&membership.me).cloned();
         let maintenance =
             Maintenance::in_phase(before, phase, (by, reason), self.node.now().wall_ms);
         drain.record(maintenance.edit(&membership.me)).await?;
@@ -522,7 +522,7 @@ impl Drains {
         steps: Vec<DrainStep>,
         unseen: Vec<String>,
     ) -> DrainReport {
-        let maintenance = membership.marks().maintenance(&membership.me).cloned();
+        let maintenance = membership.labels().maintenance(&membership.me).cloned();
         DrainReport { node: self.node.name(), maintenance, steps, unseen, ..DrainReport::default() }
     }
 }

@@ -191,7 +191,7 @@ impl Peer {
     /// Sends a relay message. Drops it and returns `false` if too many are in flight.
     pub(super) fn send_relay_message(&self, message: Vec<u8>) -> bool {
         if self.black_hole.is_large_data_paused() {
-            let is_sent = self.try_send_small_payload(StreamKind::Detour, message.into());
+            let is_sent = self.try_send_small_payload(StreamKind::Relay, message.into());
             if !is_sent {
                 self.counters.carried_dropped.add(1);
             }
@@ -207,7 +207,7 @@ impl Peer {
             let _permit = permit;
             let Ok(mut stream) = connection.open_uni().await else { return };
             let _ = stream.set_priority(RELAY_PRIORITY);
-            let mut chunks = [kind_byte(StreamKind::Detour), message.into()];
+            let mut chunks = [kind_byte(StreamKind::Relay), message.into()];
             if stream.write_all_chunks(&mut chunks).await.is_ok() {
                 let _ = stream.finish();
             }

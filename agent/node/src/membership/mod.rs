@@ -143,8 +143,8 @@ impl Membership {
     }
 
     /// Returns the tags and maintenance states as of the last commit.
-    pub fn marks(&self) -> Arc<Labels> {
-        self.members.watch_views().borrow().marks.clone()
+    pub fn labels(&self) -> Arc<Labels> {
+        self.members.watch_views().borrow().labels.clone()
     }
 
     /// Returns the hello message that this node sends on new connections, without the wall-clock

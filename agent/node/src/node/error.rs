@@ -29,7 +29,7 @@ pub enum NodeError {
     Turning,
     /// Another host with this node's key is the active member.
     #[error("{0}")]
-    Twin(String),
+    DuplicateIdentity(String),
     /// The identity cannot be changed while the node is a member, because the other nodes would no
     /// longer recognize it.
     #[error(

@@ -156,7 +156,7 @@ impl Node {
     /// Fails if this node is inactive because another host has its key.
     pub(super) fn check_not_duplicate(&self) -> Result<(), NodeError> {
         match &*self.duplicate_identity.borrow() {
-            Some(notice) => Err(NodeError::Twin(notice.message.clone())),
+            Some(notice) => Err(NodeError::DuplicateIdentity(notice.message.clone())),
             None => Ok(()),
         }
     }

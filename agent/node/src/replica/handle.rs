@@ -274,7 +274,7 @@ impl ReplicaHandle {
     }
 
     /// Merges changes from other nodes and waits until they are on disk. Returns whether all were
-    /// accepted (see [`untaken`](peerage_crdt::Outputs::untaken)).
+    /// accepted (see [`has_rejected`](peerage_crdt::Outputs::has_rejected)).
     ///
     /// # Errors
     /// [`WriteFailure`]; anti-entropy delivers the changes again.

@@ -124,7 +124,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         while self.receive_requests(&mut request_buffer).await {
             while let Some(next) = self.next_output(&mut request_buffer).await {
                 let post_commit = match next {
-                    PipelineAction::Speak(post_commit) => post_commit,
+                    PipelineAction::Release(post_commit) => post_commit,
                     PipelineAction::Commit(commit) => {
                         match self.store_commit(&commit, &mut request_buffer).await {
                             Ok(()) => {
@@ -351,7 +351,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             ask: needs_receipts,
             replies,
             stored,
-            anew: rebuild_views,
+            is_reloaded: rebuild_views,
         } = post_commit;
         let replica = self.pipeline.replica();
         let early = std::mem::take(&mut self.notified_early);

@@ -26,7 +26,7 @@ pub struct Views {
     /// The certificates.
     pub certs: Arc<Catalog>,
     /// Tags, and the nodes in maintenance.
-    pub marks: Arc<Labels>,
+    pub labels: Arc<Labels>,
 }
 
 impl Views {
@@ -37,7 +37,7 @@ impl Views {
             access: Arc::new(Access::of(replica)),
             epochs: Arc::new(Epochs::of(replica)),
             certs: Arc::new(Catalog::of(replica)),
-            marks: Arc::new(Labels::of(replica)),
+            labels: Arc::new(Labels::of(replica)),
         }
     }
 
@@ -60,8 +60,8 @@ impl Views {
             certs: update_view(&self.certs, Catalog::is_catalog_path, changed.clone(), |paths| {
                 self.certs.with_changes(replica, paths.iter().copied())
             }),
-            marks: update_view(&self.marks, Labels::reads, changed, |paths| {
-                self.marks.after(replica, paths.iter().copied())
+            labels: update_view(&self.labels, Labels::reads, changed, |paths| {
+                self.labels.after(replica, paths.iter().copied())
             }),
         }
     }
@@ -72,7 +72,7 @@ impl Views {
             && Arc::ptr_eq(&self.access, &before.access)
             && Arc::ptr_eq(&self.epochs, &before.epochs)
             && Arc::ptr_eq(&self.certs, &before.certs)
-            && Arc::ptr_eq(&self.marks, &before.marks)
+            && Arc::ptr_eq(&self.labels, &before.labels)
     }
 }
 

@@ -170,7 +170,7 @@ pub fn node_error(error: NodeError) -> ApiError {
             refused_error(message).hint("to join another cluster, run `peerage leave` first")
         }
         NodeError::Turning => ApiError::new(ErrorCode::Busy, message).hint("try again in a moment"),
-        NodeError::Twin(_) => refused_error(message).hint(DUPLICATE_IDENTITY_HINT),
+        NodeError::DuplicateIdentity(_) => refused_error(message).hint(DUPLICATE_IDENTITY_HINT),
         NodeError::StillMember { .. } => {
             refused_error(message).hint("run `peerage leave` first, then reset the identity")
         }

@@ -132,7 +132,7 @@ impl<'a> MembersSnapshot<'a> {
             digest: membership.replica.progress().borrow().digest.clone(),
             rejections: membership.objections.clone(),
             connectivity: membership.horizon.connectivity(),
-            labels: membership.marks(),
+            labels: membership.labels(),
             filter,
         })
     }

@@ -102,5 +102,5 @@ pub struct StreamStep<T> {
     /// The cursor.
     pub id: String,
     /// The payload, or `None` if the step only advances the cursor.
-    pub told: Option<StreamEntry<T>>,
+    pub entry: Option<StreamEntry<T>>,
 }

@@ -166,7 +166,7 @@ impl<T: Restricted> SseState<T> {
         if !self.is_authorized() {
             return None;
         }
-        let StreamStep { id, told: payload } = step;
+        let StreamStep { id, entry: payload } = step;
         // A line break in an ID would cause a panic. Our IDs have none, but strip them to be safe.
         let event = Event::default().id(id.replace(|c: char| c.is_control(), ""));
         let payload = match payload {

@@ -110,7 +110,7 @@ impl Subject for LocalVm<'_> {
             Some(Key::Id) => predicate(id),
             Some(Key::Name) => predicate(name),
             Some(Key::Node) => predicate(&views.roster.name_of(me)) || predicate(&me.to_string()),
-            Some(Key::NodeTag) => views.marks.tags_of_node(me).iter().any(|tag| predicate(tag)),
+            Some(Key::NodeTag) => views.labels.tags_of_node(me).iter().any(|tag| predicate(tag)),
             Some(Key::Tag) => {
                 if tags.iter().any(|tag| predicate(tag)) {
                     return true;
@@ -118,7 +118,7 @@ impl Subject for LocalVm<'_> {
                 // The cluster also stores tags for the VM, under each node that has hosted it.
                 // Despite its name, `pve_hosts` knows those nodes for libvirt VMs too.
                 let hosts = views.access.pve_hosts().hosts_of(me, *engine, id);
-                views.marks.tags_across(&hosts, *engine, id).iter().any(|tag| predicate(tag))
+                views.labels.tags_across(&hosts, *engine, id).iter().any(|tag| predicate(tag))
             }
             _ => false,
         }

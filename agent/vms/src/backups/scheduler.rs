@@ -220,7 +220,7 @@ impl Scheduler<'_> {
         let is_booting =
             starts_at_boot && guest.state.is_off() && self.started.elapsed() < BOOT_DELAY;
         let is_failing_over = guest.state.is_off() && self.vms.failover_will_start(&guest.id);
-        is_booting || is_failing_over || views.marks.maintenance(&self.membership.me).is_some()
+        is_booting || is_failing_over || views.labels.maintenance(&self.membership.me).is_some()
     }
 
     /// Makes a VM's record list exactly the jobs that select it and those that it has dropped out of,

@@ -193,16 +193,16 @@ impl<'a> Coordinator<'a> {
         };
         let me = membership.me;
         let alive = membership.members.alive();
-        let marks = membership.marks();
+        let labels = membership.labels();
         let mut view = ClusterView {
             is_disarmed: records.disarmed.is_some(),
-            is_in_maintenance: marks.maintenance(&me).is_some(),
+            is_in_maintenance: labels.maintenance(&me).is_some(),
             ..ClusterView::default()
         };
         for (node, storages) in records.nodes.iter().filter(|(node, _)| **node != me) {
             if !alive.contains(node) {
                 view.unreachable.push(node.to_string());
-            } else if storages.contains(storage) && marks.maintenance(node).is_none() {
+            } else if storages.contains(storage) && labels.maintenance(node).is_none() {
                 view.candidates.push(node.to_string());
             }
         }

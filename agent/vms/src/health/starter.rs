@@ -112,5 +112,5 @@ impl Starter {
 
 pub(super) fn is_in_maintenance(vms: &Vms) -> bool {
     let Some(membership) = vms.0.node.membership() else { return false };
-    membership.replica.views().borrow().marks.maintenance(&membership.me).is_some()
+    membership.replica.views().borrow().labels.maintenance(&membership.me).is_some()
 }

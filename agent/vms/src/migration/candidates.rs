@@ -58,12 +58,12 @@ impl Vms {
         let Some(membership) = self.0.node.membership() else { return Vec::new() };
         let roster = membership.roster();
         let alive = membership.members.alive();
-        let marks = membership.marks();
+        let labels = membership.labels();
         let metadata = membership.vitals.all().borrow().clone();
 
         let mut nodes = Vec::new();
         for node in roster.others(membership.me).filter(permitted) {
-            let obstacle = known_obstacle(&node, &roster.name_of(&node), &alive, &marks);
+            let obstacle = known_obstacle(&node, &roster.name_of(&node), &alive, &labels);
             nodes.push((node, obstacle));
         }
         nodes.sort_by_key(|(node, obstacle)| {
@@ -93,9 +93,9 @@ fn known_obstacle(
     node: &NodeId,
     name: &str,
     alive: &BTreeSet<NodeId>,
-    marks: &Labels,
+    labels: &Labels,
 ) -> Option<MigrationCheck> {
-    if marks.maintenance(node).is_some() {
+    if labels.maintenance(node).is_some() {
         Some(CheckKind::State.failed(format!("{name} is in maintenance")))
     } else if !alive.contains(node) {
         Some(CheckKind::Connection.unknown(format!("{name} does not answer")))

@@ -194,7 +194,7 @@ impl Vms {
         };
 
         let mut checks = result.unwrap_or_else(MigrationChecks::from);
-        if membership.marks().maintenance(&order.target).is_some() {
+        if membership.labels().maintenance(&order.target).is_some() {
             let message = format!("{name} is in maintenance", name = target_name);
             checks.checks.push(CheckKind::State.warning(message));
         }

@@ -150,7 +150,7 @@ impl Tracker {
 /// it at any time.
 pub(super) fn check_not_drained(membership: &Membership, target: &NodeId) -> Result<(), ApiError> {
     let name = membership.roster().name_of(target);
-    let message = match membership.marks().maintenance(target).map(|maintenance| maintenance.phase)
+    let message = match membership.labels().maintenance(target).map(|maintenance| maintenance.phase)
     {
         Some(Phase::Incomplete) => format!(
             "{name} is in maintenance: run `peerage node resume {name}`, with --mark-only if a \

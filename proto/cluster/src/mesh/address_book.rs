@@ -16,7 +16,7 @@ const ADDRESSES_TRIED_MAX: usize = 2 * ADDRESSES_MAX;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RosterAddrs {
     /// The node's advertised addresses, best first. Empty for an unknown node.
-    pub told: Vec<Address>,
+    pub advertised: Vec<Address>,
     /// Other addresses at which the node was seen, to be tried last.
     pub seen: Vec<SocketAddr>,
 }
@@ -24,13 +24,13 @@ pub struct RosterAddrs {
 impl RosterAddrs {
     /// Returns whether the roster has any address for the node.
     pub fn is_known(&self) -> bool {
-        !self.told.is_empty()
+        !self.advertised.is_empty()
     }
 }
 
 impl From<Vec<Address>> for RosterAddrs {
     fn from(advertised: Vec<Address>) -> Self {
-        Self { told: advertised, seen: Vec::new() }
+        Self { advertised: advertised, seen: Vec::new() }
     }
 }
 
@@ -65,7 +65,7 @@ impl PeerAddrs {
     ) {
         self.has_sent_hello = true;
         self.advertised = advertised.to_vec();
-        self.roster_at_hello.clone_from(&roster.told);
+        self.roster_at_hello.clone_from(&roster.advertised);
         let addresses = resolve_ips(&self.addresses_by_preference(roster));
         self.reached.retain(|proven| addresses.contains(proven));
         if let Path::Direct(address) = path {
@@ -84,7 +84,7 @@ impl PeerAddrs {
     /// mappings: first the one seen by this node, then those seen by the member that admitted the
     /// peer.
     pub(super) fn addresses_by_preference(&self, roster: RosterAddrs) -> Vec<Address> {
-        let RosterAddrs { told: roster, seen } = roster;
+        let RosterAddrs { advertised: roster, seen } = roster;
         if roster.is_empty() {
             return roster;
         }
@@ -199,7 +199,7 @@ mod tests {
     #[test]
     fn observed_addresses_are_tried_last() {
         let roster = || RosterAddrs {
-            told: vec![address_with_port(1)],
+            advertised: vec![address_with_port(1)],
             seen: vec![socket_addr_with_port(8)],
         };
         let mut addrs = PeerAddrs::default();

@@ -298,7 +298,7 @@ fn path_action_leaves_silent_relayed_or_worse_paths() {
     let rescue = PathAction::Rescue { not_through: Some(IDS[1]) };
     assert_eq!(want(Condition { is_doubted: true, ..relayed }), rescue);
     let wait_max = UPGRADE_DELAY_MAX;
-    assert_eq!(want(relayed), PathAction::Better { addresses: roster().told, wait_max });
+    assert_eq!(want(relayed), PathAction::Better { addresses: roster().advertised, wait_max });
     // The node was never reached at its best address, so that address is tried rarely.
     assert!(
         matches!(want(worse), PathAction::Better { wait_max: seldom, .. } if seldom > wait_max)

@@ -80,7 +80,7 @@ pub struct Hello {
     /// from that connection's secrets. Only set by the dialler.
     #[serde(rename = "s", default, skip_serializing_if = "Option::is_none")]
     pub supersedes: Option<u64>,
-    /// Whether the sender acts as a relay ([`StreamKind::Detour`](super::StreamKind::Detour)).
+    /// Whether the sender acts as a relay ([`StreamKind::Relay`](super::StreamKind::Relay)).
     #[serde(rename = "d", default)]
     pub carries: bool,
     /// A random number chosen at agent start, which distinguishes two hosts with the same key.

@@ -17,7 +17,7 @@ pub enum StreamKind {
     /// Unidirectional: ordered frames of changes and receipts, for the lifetime of the connection.
     Push,
     /// Unidirectional: one message to or from a relay.
-    Detour,
+    Relay,
     /// Unidirectional: padding that probes the path MTU. No node serves this kind; the receiver
     /// stops the stream, which shows the sender that it arrived.
     Trial,
@@ -49,7 +49,7 @@ impl StreamKind {
     pub const ALL: [Self; 15] = [
         Self::Vitals,
         Self::Push,
-        Self::Detour,
+        Self::Relay,
         Self::Digest,
         Self::Trial,
         Self::Notify,
@@ -69,7 +69,7 @@ impl StreamKind {
         match self {
             Self::Vitals => 1,
             Self::Push => 2,
-            Self::Detour => 3,
+            Self::Relay => 3,
             Self::Digest => 4,
             Self::Trial => 5,
             Self::Notify => 6,
@@ -97,7 +97,7 @@ impl StreamKind {
             Self::Notify | Self::Challenge => 128 * 1024,
             Self::Digest => DIGEST_BYTES_MAX,
             Self::Push | Self::Sync | Self::Cut | Self::Guests => sync::FRAME_BYTES_MAX,
-            Self::Detour => RELAY_BYTES_MAX,
+            Self::Relay => RELAY_BYTES_MAX,
             Self::Trial | Self::InviteUses | Self::Call => 4 * 1024,
             Self::Clock => 256,
         }

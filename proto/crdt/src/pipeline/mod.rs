@@ -27,6 +27,8 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use bundle::PushBatcher;
+pub use pacing::Pacing;
 use peerage_types::time::Now;
 
 use super::sync::ProvenVector;
@@ -34,9 +36,6 @@ use super::{
     Actor, Commit, Dot, Edit, EditOutcome, Field, GcAck, GcCertificate, GcProposal, Outputs, Path,
     Replica, ReplicaSnapshot, Resync, SignedChange, StoreOp, WriteError,
 };
-
-pub use bundle::PushBatcher;
-pub use pacing::Pacing;
 
 /// Maximum number of replies waiting for one commit. Further callers must wait.
 pub const GROUP_MAX: usize = 512;
@@ -76,7 +75,7 @@ pub enum PipelineAction<R> {
     /// Store this commit atomically, then call [`WritePipeline::committed`] or [`WritePipeline::failed`].
     Commit(Arc<Commit>),
     /// Nothing needs to be stored. Act on these outputs immediately.
-    Speak(PostCommit<R>),
+    Release(PostCommit<R>),
 }
 
 /// The outputs of a group, released because all of its changes are durable.
@@ -102,7 +101,7 @@ pub struct PostCommit<R> {
     pub stored: bool,
     /// Whether documents might have changed in ways that `news` does not list, as after a resync.
     /// If so, the owner rebuilds all derived views.
-    pub anew: bool,
+    pub is_reloaded: bool,
 }
 
 /// The result of a write that is applied in memory but not durable yet.
@@ -156,7 +155,7 @@ impl<R> Group<R> {
         } else {
             send.into_iter().partition(|change| receipt_dots.contains(&change.dot))
         };
-        PostCommit { news: notify, ended, push, ask, replies, stored: false, anew: false }
+        PostCommit { news: notify, ended, push, ask, replies, stored: false, is_reloaded: false }
     }
 }
 
@@ -273,7 +272,7 @@ impl<R> WritePipeline<R> {
         let mut are_all_accepted = true;
         for change in changes {
             let outputs = merge(&mut self.replica, change);
-            are_all_accepted &= !outputs.untaken;
+            are_all_accepted &= !outputs.has_rejected;
             self.add_to_group(outputs);
         }
         are_all_accepted
@@ -401,7 +400,7 @@ impl<R> WritePipeline<R> {
         let mut group = mem::take(&mut self.pending);
         let commit = mem::take(&mut group.outputs.commit);
         if commit.is_empty() {
-            return Some(PipelineAction::Speak(group.into_post_commit()));
+            return Some(PipelineAction::Release(group.into_post_commit()));
         }
         let commit = Arc::new(commit);
         self.committing = Some((commit.clone(), group));
@@ -455,7 +454,7 @@ impl<R> WritePipeline<R> {
         let mut group = Group { replies: vec![reply], ..Group::default() };
         if snapshot.floor.version() <= self.replica.stored_gc_watermark().version() {
             // Another resync or a GC round has already brought this node up to date.
-            return PipelineAction::Speak(group.into_post_commit());
+            return PipelineAction::Release(group.into_post_commit());
         }
         let Resync { replica, commit, news } = self.replica.resync_from(snapshot, now);
         group.outputs.notify = news;
@@ -476,7 +475,7 @@ impl<R> WritePipeline<R> {
             Some(replica) => self.replica = replica,
             None => self.replica.committed(&commit),
         }
-        PostCommit { stored: true, anew: was_resync, ..group.into_post_commit() }
+        PostCommit { stored: true, is_reloaded: was_resync, ..group.into_post_commit() }
     }
 
     /// Reports that the commit in flight failed, which also discards the pending group. Returns the

@@ -92,7 +92,7 @@ fn only_reads_that_saw_a_local_write_wait() {
     let _ = start_commit(&mut pipeline);
     assert_eq!(pipeline.release_or_hold_read_reply("committing"), None);
     assert_eq!(pipeline.committed().replies, ["gathered"]);
-    let Some(PipelineAction::Speak(released)) = pipeline.poll() else {
+    let Some(PipelineAction::Release(released)) = pipeline.poll() else {
         panic!("nothing is left to store")
     };
     assert_eq!((released.replies, released.stored), (vec!["committing"], false));
@@ -130,7 +130,7 @@ fn noop_write_with_receipt_pushes_existing_change() {
     assert!(write_documents(&mut pipeline, &[0], 1, false).asked.is_empty());
     assert!(pipeline.poll().is_none());
     assert_eq!(write_documents(&mut pipeline, &[0], 1, true).asked, [stands].into());
-    let Some(PipelineAction::Speak(released)) = pipeline.poll() else {
+    let Some(PipelineAction::Release(released)) = pipeline.poll() else {
         panic!("there is nothing to store")
     };
     assert_eq!((dots_of(&released.ask), released.push.len()), (vec![stands], 0));
@@ -145,7 +145,7 @@ fn incomplete_commit_is_notified_after_timeout() {
     let due = pipeline.overdue_at().unwrap();
     assert!(pipeline.notify_overdue(time_at_ms(1000)).is_empty());
     assert_eq!(pipeline.notify_overdue(Now { mono: due, wall_ms: 1000 }).len(), 1);
-    let Some(PipelineAction::Speak(released)) = pipeline.poll() else {
+    let Some(PipelineAction::Release(released)) = pipeline.poll() else {
         panic!("there is nothing to store")
     };
     assert_eq!(released.news.len(), 1);
@@ -375,7 +375,7 @@ impl PipelineHarness {
             Input::Next => match (self.pipeline.commit_in_flight().is_some(), self.pipeline.poll())
             {
                 (true, next) => assert!(next.is_none(), "two commits run at once"),
-                (false, Some(PipelineAction::Speak(released))) => self.check_outputs(released),
+                (false, Some(PipelineAction::Release(released))) => self.check_outputs(released),
                 (false, _) => {}
             },
             Input::Committed => {
@@ -435,7 +435,7 @@ impl PipelineHarness {
             self.handle_input(input, &[], &[]);
             while let Some(next) = self.pipeline.poll() {
                 match next {
-                    PipelineAction::Speak(released) => self.check_outputs(released),
+                    PipelineAction::Release(released) => self.check_outputs(released),
                     PipelineAction::Commit(_) => self.handle_input(Input::Committed, &[], &[]),
                 }
             }

@@ -15,7 +15,7 @@ impl Replica {
     /// `relay` is set, a new change is also queued for forwarding.
     ///
     /// A change is rejected if it omits a value that nothing here has superseded.
-    /// [`Outputs::untaken`] is then set, and the sender's version vector must not be absorbed.
+    /// [`Outputs::has_rejected`] is then set, and the sender's version vector must not be absorbed.
     pub fn merge(&mut self, change: SignedChange, relay: bool, now: Now) -> Outputs {
         self.merge_change(change, relay, Notify::WithCommit, now)
     }

@@ -61,7 +61,7 @@ pub struct Outputs {
     /// Whether an incoming change was rejected. That happens if its writer is far over quota
     /// ([`Replica::is_flooded_by`](crate::Replica::is_flooded_by)), or if the sender stripped a value from it that no known change
     /// has overwritten. An honest sender delivers the overwriting change first.
-    pub untaken: bool,
+    pub has_rejected: bool,
     /// Evidence that a member equivocated (signed two changes with the same dot). This node must
     /// write each entry as a separate commit.
     pub testimony: Vec<(Path, Edit)>,
@@ -70,7 +70,7 @@ pub struct Outputs {
 impl Outputs {
     /// Returns the outputs for an incoming change that is rejected.
     pub(crate) fn rejected() -> Self {
-        Self { untaken: true, ..Self::default() }
+        Self { has_rejected: true, ..Self::default() }
     }
 
     /// Merges in `later`, the outputs of a subsequent call to the replica, so that the caller can
@@ -81,7 +81,7 @@ impl Outputs {
         self.send.extend(later.send);
         self.notify.extend(later.notify);
         self.ended.extend(later.ended);
-        self.untaken |= later.untaken;
+        self.has_rejected |= later.has_rejected;
         self.testimony.extend(later.testimony);
     }
 }

@@ -100,7 +100,7 @@ fn change_omitting_a_live_value_is_rejected() {
     let first = write_and_commit(&mut node, &test_path(), large_and_small_edit(1, 1)).unwrap();
     let abridged = first.without_values(&[test_field(0)].into());
     let outputs = late.merge(abridged.clone(), true, time_at_ms(2000));
-    assert!(outputs.untaken && outputs.commit.is_empty() && outputs.send.is_empty());
+    assert!(outputs.has_rejected && outputs.commit.is_empty() && outputs.send.is_empty());
     assert!(late.document(&test_path()).is_none());
     // The node accepts the change without its large value once it has the change that overwrote
     // that value.
@@ -239,7 +239,7 @@ fn flooding_writer_is_rejected_at_three_times_quota() {
     for n in 0..500 {
         let change = write_to(&mut flood, &format!("flood/{n}"), large_edit(n));
         let outputs = node.merge(change, false, time_at_ms(2000));
-        taken += usize::from(!outputs.untaken);
+        taken += usize::from(!outputs.has_rejected);
         node.committed(&outputs.commit);
     }
     assert!((330..370).contains(&taken), "{taken}");
@@ -247,7 +247,10 @@ fn flooding_writer_is_rejected_at_three_times_quota() {
     let record = parse_path(&format!("@member/{}", honest.node_id()));
     write_and_commit(&mut node, &record, set_field_edit(0, 1)).unwrap();
     let change = write_to(&mut honest, "logs/1", large_edit(1));
-    assert!(!node.merge(change, false, time_at_ms(2000)).untaken, "all others write as before");
+    assert!(
+        !node.merge(change, false, time_at_ms(2000)).has_rejected,
+        "all others write as before"
+    );
 }
 
 /// A malicious member can spread a flood over many nodes that it admits, each writing less than the
@@ -274,7 +277,7 @@ fn distributed_flood_stops_at_ceiling_and_can_be_cleared() {
     let removal = Edit { set: [("removed".parse().unwrap(), json!(1))].into(), ..Edit::default() };
     for (path, edit) in [(record(2), removal), (parse_path("flood/2/0"), removal_edit())] {
         let change = write_and_commit(&mut honest, &path, edit).unwrap();
-        assert!(!node.merge(change, false, time_at_ms(2000)).untaken, "{path}");
+        assert!(!node.merge(change, false, time_at_ms(2000)).has_rejected, "{path}");
     }
 }
 

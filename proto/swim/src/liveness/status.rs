@@ -98,7 +98,7 @@ pub enum StateReason {
         tried: ProbeAttempts,
     },
     /// Another node reported the member as suspect or down.
-    Told {
+    Reported {
         /// The node that sent the report. It is not necessarily the node that detected the failure.
         by: NodeId,
         /// Time since this node last heard from the reported member; `None` if the two had not
@@ -142,14 +142,14 @@ impl StateReason {
                 }
             }
             Self::NoAnswer { tried } => tried.describe(display_name),
-            Self::Told { by, silent: Some(silent) } => {
+            Self::Reported { by, silent: Some(silent) } => {
                 format!(
                     "reported by {} after {} without contact",
                     display_name(by),
                     HumanDuration(*silent)
                 )
             }
-            Self::Told { by, silent: None } => {
+            Self::Reported { by, silent: None } => {
                 format!("reported by {}", display_name(by))
             }
             Self::Refused { tried } => {
@@ -237,7 +237,7 @@ mod tests {
             ),
             (StateReason::NoAnswer { tried: ProbeAttempts::default() }, "no answer"),
             (
-                StateReason::Told { by: node(2), silent: Some(over) },
+                StateReason::Reported { by: node(2), silent: Some(over) },
                 "reported by pve-2 after 2.1 s without contact",
             ),
             (
@@ -255,7 +255,7 @@ mod tests {
         ] {
             assert_eq!(why.describe(display_name), message);
         }
-        let reported = StateReason::Told { by: node(0xab), silent: None };
+        let reported = StateReason::Reported { by: node(0xab), silent: None };
         assert_eq!(reported.to_string(), "reported by abababab");
     }
 }

@@ -156,7 +156,7 @@ impl Liveness {
                 let last_heard = details.and_then(|details| details.last_heard);
                 let silent = last_heard.map(|heard_at| self.now - heard_at);
                 let silent = silent.filter(|silent| *silent < config::VISIT_INTERVAL);
-                StateReason::Told { by, silent }
+                StateReason::Reported { by, silent }
             }
             _ => {
                 let tried = match details.and_then(|details| details.attempts.clone()) {

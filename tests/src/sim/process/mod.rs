@@ -256,7 +256,7 @@ impl Process {
         while let Some(next) = self.pipeline.poll() {
             match next {
                 PipelineAction::Commit(_) => effects.push(Effect::Store),
-                PipelineAction::Speak(post_commit) => {
+                PipelineAction::Release(post_commit) => {
                     self.run_post_commit(post_commit, now, effects)
                 }
             }
@@ -303,7 +303,7 @@ impl Process {
         now: Now,
         effects: &mut Vec<Effect>,
     ) {
-        let PostCommit { news: changes, push, replies, anew: is_reloaded, .. } = post_commit;
+        let PostCommit { news: changes, push, replies, is_reloaded: is_reloaded, .. } = post_commit;
         self.check_atomic_publish(&changes);
         if is_reloaded {
             self.roster = Roster::of(self.replica());

@@ -218,11 +218,11 @@ impl Agent {
         dry_run: bool,
     ) -> ApiResult<DrainReport> {
         let name = self.node_name(&node);
-        let marks = self.node_and_guest_labels();
+        let labels = self.node_and_guest_labels();
         let mut steps = Vec::new();
         if mark.is_none() {
             let message = "the drain stopped this guest, but resuming the node will not start it";
-            steps.extend(marks.stopped(&node).iter().map(|stopped| DrainStep {
+            steps.extend(labels.stopped(&node).iter().map(|stopped| DrainStep {
                 engine: stopped.guest.engine,
                 key: stopped.guest.key.clone(),
                 name: stopped.name.clone(),

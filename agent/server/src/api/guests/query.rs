@@ -221,7 +221,7 @@ impl Agent {
         let mut changes_watcher = self.watch_changes();
         let mut reported = BTreeMap::new();
         let mut count = 0_u64;
-        steps.send(StreamStep { id: count.to_string(), told: None }).await.ok()?;
+        steps.send(StreamStep { id: count.to_string(), entry: None }).await.ok()?;
         loop {
             let mut before = std::mem::take(&mut reported);
             let mut changes = Vec::new();
@@ -238,7 +238,7 @@ impl Agent {
             for change in changes {
                 count += 1;
                 let entry = StreamEntry::Item(Lazy::from_value(change));
-                steps.send(StreamStep { id: count.to_string(), told: Some(entry) }).await.ok()?;
+                steps.send(StreamStep { id: count.to_string(), entry: Some(entry) }).await.ok()?;
             }
 
             // A timeout only means that it is time to poll.

@@ -88,11 +88,11 @@ impl Agent {
             let mut edits = Vec::new();
             for host in &hosts {
                 let add = if *host == node { &add[..] } else { &[] };
-                let edit = views.marks.tag_edit(host, guest.as_ref(), (add, &remove));
+                let edit = views.labels.tag_edit(host, guest.as_ref(), (add, &remove));
                 edits.extend(edit.map_err(bad_request)?);
             }
 
-            let rules = TagRules::of(replica, &views.marks);
+            let rules = TagRules::of(replica, &views.labels);
             let mut changed = add.iter().chain(&remove);
             if !may_use_reserved && let Some(tag) = changed.find(|tag| rules.is_reserved(tag)) {
                 let message = format!(

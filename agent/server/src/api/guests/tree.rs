@@ -11,7 +11,6 @@ use peerage_api::target::Target;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guests::NodeGuests;
 use peerage_host::clock::rfc3339;
-
 use peerage_inventory::{
     Engine, Guest as ListedGuest, GuestKey, Health, Labels, Load, SourceStatus, State, hosts,
 };
@@ -148,7 +147,7 @@ impl Agent {
     }
 
     pub(super) fn node_and_guest_labels(&self) -> std::sync::Arc<Labels> {
-        self.node.membership().map(|membership| membership.marks()).unwrap_or_default()
+        self.node.membership().map(|membership| membership.labels()).unwrap_or_default()
     }
 
     fn build_branches(

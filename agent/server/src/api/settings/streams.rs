@@ -145,11 +145,11 @@ where
     let (sender, items) = mpsc::channel(QUEUED_ITEMS_MAX);
     spawn(async move {
         for (id, item) in first {
-            if sender.send(StreamStep { id, told: Some(StreamEntry::Item(item)) }).await.is_err() {
+            if sender.send(StreamStep { id, entry: Some(StreamEntry::Item(item)) }).await.is_err() {
                 return;
             }
         }
-        let mut step = StreamStep { id: subscription.from, told: None };
+        let mut step = StreamStep { id: subscription.from, entry: None };
         let mut cursor_timer = interval(CURSOR_INTERVAL);
         cursor_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // Send the first cursor immediately, because the stream may break before any item arrives.
@@ -160,19 +160,19 @@ where
                 _ = cursor_timer.tick(), if cursor_pending => {}
                 next = subscription.next.recv() => match next {
                     None => return,
-                    Some(FeedMessage::Gap(gap)) => step = StreamStep { id: gap.to.clone(), told: Some(StreamEntry::Gap(gap)) },
+                    Some(FeedMessage::Gap(gap)) => step = StreamStep { id: gap.to.clone(), entry: Some(StreamEntry::Gap(gap)) },
                     Some(FeedMessage::Thing(entry)) => {
                         let id = entry.id.clone();
-                        step = StreamStep { id, told: map_item(entry).await.map(StreamEntry::Item) };
-                        if step.told.is_none() {
+                        step = StreamStep { id, entry: map_item(entry).await.map(StreamEntry::Item) };
+                        if step.entry.is_none() {
                             cursor_pending = true;
                             continue;
                         }
                     }
                 },
             }
-            let payload = step.told.take();
-            if sender.send(StreamStep { id: step.id.clone(), told: payload }).await.is_err() {
+            let payload = step.entry.take();
+            if sender.send(StreamStep { id: step.id.clone(), entry: payload }).await.is_err() {
                 return;
             }
             cursor_pending = false;
@@ -230,10 +230,10 @@ mod tests {
         let hundreds =
             |entry: FeedEntry<u64>| entry.thing.is_multiple_of(100).then_some(entry.thing);
         let mut items = spawn_stream(Vec::new(), subscription, move |entry| ready(hundreds(entry)));
-        let place = |id: &str| Some(StreamStep { id: id.to_owned(), told: None });
+        let place = |id: &str| Some(StreamStep { id: id.to_owned(), entry: None });
         assert_eq!(items.recv().await, place("7-0"), "at or below its threshold");
         (1..=150).for_each(|n| feed.publish(n, 0));
-        let hundred = StreamStep { id: "7-100".to_owned(), told: Some(StreamEntry::Item(100)) };
+        let hundred = StreamStep { id: "7-100".to_owned(), entry: Some(StreamEntry::Item(100)) };
         assert_eq!(items.recv().await, Some(hundred));
         assert_eq!(items.recv().await, place("7-150"), "filtered entries advance the cursor");
     }
@@ -248,7 +248,7 @@ mod tests {
         });
         let mut seen = Vec::new();
         while let Some(step) = items.recv().await {
-            seen.extend(step.told.map(|seen| (step.id, matches!(seen, StreamEntry::Gap(_)))));
+            seen.extend(step.entry.map(|seen| (step.id, matches!(seen, StreamEntry::Gap(_)))));
         }
         assert_eq!(seen, [("7-0".to_owned(), true), ("7-1".to_owned(), false)]);
     }

@@ -654,7 +654,7 @@ impl Intruder {
                 StreamKind::Push => drop(mesh.push(other, noise)),
                 StreamKind::Vitals
                 | StreamKind::Digest
-                | StreamKind::Detour
+                | StreamKind::Relay
                 | StreamKind::Notify
                 | StreamKind::Resources
                 | StreamKind::Trial => {
@@ -687,7 +687,7 @@ impl Intruder {
                 1 => RelayMessage::Carried { from: node, packet: &packet },
                 _ => RelayMessage::Cannot { to: node },
             };
-            self.member.send_to_all(StreamKind::Detour, &relayed.encode().into());
+            self.member.send_to_all(StreamKind::Relay, &relayed.encode().into());
         }
     }
 

@@ -64,7 +64,7 @@ impl Serve<GetVm> for Agent {
 impl Agent {
     fn is_in_maintenance(&self) -> bool {
         let Some(membership) = self.node.membership() else { return false };
-        membership.marks().maintenance(&membership.me).is_some()
+        membership.labels().maintenance(&membership.me).is_some()
     }
 
     /// Checks that the caller may see what this node offers to VMs. Whoever may change or create a

@@ -244,7 +244,7 @@ impl Agent {
         Placement {
             name: membership.roster().name_of(&node),
             id: node.to_string(),
-            tags: membership.marks().tags_of_node(&node).to_vec(),
+            tags: membership.labels().tags_of_node(&node).to_vec(),
         }
     }
 }

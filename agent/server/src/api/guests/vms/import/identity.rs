@@ -73,7 +73,7 @@ impl Agent {
 
         let uuid = id.to_string();
         let vmid = vm.vmid.unwrap_or_default();
-        let labels = membership.marks();
+        let labels = membership.labels();
         let vms = self.vms.clone();
         let records = read_replica(&membership, move |replica| Records {
             origins: PveOrigin::recorded(replica, vmid),
@@ -104,7 +104,7 @@ impl Agent {
             vm,
             options,
             visibility,
-            labels: &membership.marks(),
+            labels: &membership.labels(),
             listings,
             records,
             identity,

@@ -48,7 +48,7 @@ impl Agent {
             return Ok(true);
         }
 
-        let labels = membership.marks();
+        let labels = membership.labels();
         for member in membership.roster().all() {
             if !labels.tags_of_guest(&member.id, Engine::Libvirt, id.as_str()).is_empty() {
                 return Ok(true);
