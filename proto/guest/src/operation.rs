@@ -174,7 +174,14 @@ impl GuestOperation {
     /// Returns whether the allowlist must permit the operation even if the agent's own user has
     /// access to the engine.
     pub fn needs_helper(&self) -> bool {
-        !matches!(self, Self::Power(_) | Self::Reset(_) | Self::ReadLog(_))
+        match self {
+            Self::Power(_) | Self::Reset(_) | Self::ReadLog(_) => false,
+            Self::ListConsoles(_)
+            | Self::ListAddresses(_)
+            | Self::Migrate(_)
+            | Self::ListSnapshots(_)
+            | Self::ChangeSnapshots(_) => true,
+        }
     }
 
     /// Says for the log what the operation changes. `None` if it only reads.
@@ -203,7 +210,11 @@ impl GuestOperation {
             Self::Reset(_) => RESET_TIMEOUT,
             Self::Migrate(migration) if !migration.is_dry_run => EngineMigration::TIMEOUT,
             Self::ChangeSnapshots(_) => EngineSnapshot::TIMEOUT,
-            _ => READ_TIMEOUT,
+            Self::Migrate(_)
+            | Self::ReadLog(_)
+            | Self::ListConsoles(_)
+            | Self::ListAddresses(_)
+            | Self::ListSnapshots(_) => READ_TIMEOUT,
         }
     }
 

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use peerage_api::guests::engine_actions::ActionSpec;
 use peerage_api::{ApiError, ErrorCode};
+use peerage_guest::GuestError;
 use peerage_inventory::{Guest, GuestKey, State};
 use peerage_jobs::{Completion, JobSpec};
 
-use super::{LISTING_LAG, Power, PowerRequest, check_not_migrating, with_name};
+use super::{LISTING_LAG, Power, PowerRequest, check_not_migrating, engine_error, with_name};
 
 impl Power {
     /// Starts an engine action as a job, and returns the ID of its task.
@@ -77,7 +78,11 @@ impl Power {
         self.history.record_power_step(guest, &id, "asked", &request);
 
         let listed = self.local_guests.borrow().clone();
-        let result = self.send(&listed, &(action.operation)(guest.into())).await.map(drop);
+        let result = match self.send(&listed, &(action.operation)(guest.into())).await {
+            Ok(outcome) if outcome == action.outcome => Ok(()),
+            Ok(_) => Err(engine_error(guest.source(), &GuestError::UnexpectedResponse.to_string())),
+            Err(error) => Err(error),
+        };
         if result.is_ok() && action.reboots {
             // The guest has forgotten a request to shut down, so a restart would wait in vain.
             self.restarts.cancel(&guest.full_key()).await;

@@ -6,7 +6,7 @@
 //! as it is, so only the engine's response shows that it has happened.
 
 use peerage_access_proto::{Privilege, Resource};
-use peerage_guest::{GuestOperation, GuestRef};
+use peerage_guest::{GuestOperation, GuestOutcome, GuestRef};
 use peerage_inventory::{Engine, GuestKey, Kind};
 use peerage_settings::Help;
 use schemars::JsonSchema;
@@ -25,6 +25,8 @@ pub struct ActionSpec {
     pub privilege: Privilege,
     /// Builds the request to the engine.
     pub operation: fn(GuestRef) -> GuestOperation,
+    /// What the engine responds when it has done it.
+    pub outcome: GuestOutcome,
     /// Returns whether the guests of an engine and a kind have it.
     pub is_offered: fn(Engine, Kind) -> bool,
     /// Whether the guest boots again, and so forgets a request to shut down.
@@ -139,6 +141,7 @@ engine_action! {
         name: "reset",
         privilege: Privilege::GuestPower,
         operation: GuestOperation::Reset,
+        outcome: GuestOutcome::Reset,
         is_offered: |engine, kind| {
             matches!(engine, Engine::Libvirt | Engine::Pve) && kind == Kind::Vm
         },
