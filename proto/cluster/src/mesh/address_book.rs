@@ -30,7 +30,7 @@ impl RosterAddrs {
 
 impl From<Vec<Address>> for RosterAddrs {
     fn from(advertised: Vec<Address>) -> Self {
-        Self { advertised: advertised, seen: Vec::new() }
+        Self { advertised, seen: Vec::new() }
     }
 }
 

@@ -303,7 +303,7 @@ impl Process {
         now: Now,
         effects: &mut Vec<Effect>,
     ) {
-        let PostCommit { news: changes, push, replies, is_reloaded: is_reloaded, .. } = post_commit;
+        let PostCommit { news: changes, push, replies, is_reloaded, .. } = post_commit;
         self.check_atomic_publish(&changes);
         if is_reloaded {
             self.roster = Roster::of(self.replica());
