@@ -175,6 +175,7 @@ fn send_streams(listener: &UnixListener, uid: u32) -> io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     control.push(SendAncillaryMessage::ScmRights(&streams));
+    // A stream socket carries descriptors only together with at least one byte of data.
     sendmsg(&client, &[IoSlice::new(b" ")], &mut control, SendFlags::NOSIGNAL)?;
     Ok(())
 }

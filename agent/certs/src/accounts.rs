@@ -108,10 +108,11 @@ impl CertContext {
         if account.next_key.is_some() {
             self.roll_over_key(name, &self.find_account_settings(name)?).await?;
         }
-        match self.find_account_settings(name)? {
-            account if account.url.is_none() => self.register_account(name, &account).await,
-            _ => Ok(()),
+        let latest = self.find_account_settings(name)?;
+        if latest.url.is_none() {
+            self.register_account(name, &latest).await?;
         }
+        Ok(())
     }
 
     /// Checks after `error` whether the CA still knows the account's key under the stored URL. If
@@ -123,9 +124,10 @@ impl CertContext {
         account: &Account,
         error: &AcmeError,
     ) -> Result<(), CertError> {
-        if ["accountDoesNotExist", "malformed", "unauthorized"]
+        let may_be_unknown_account = ["accountDoesNotExist", "malformed", "unauthorized"]
             .iter()
-            .any(|kind| error.is_problem(kind))
+            .any(|kind| error.is_problem(kind));
+        if may_be_unknown_account
             && let Ok(mut client) = self.client(name).await
             && client.find_account().await.is_ok_and(|url| url != account.url)
         {
@@ -195,8 +197,9 @@ impl CertContext {
     async fn replicate_next_key(&self, name: &str) -> Result<(), CertError> {
         let name = name.to_owned();
         let members = &self.membership.members;
+        let wants_receipts = true;
         let transaction =
-            self.membership.replica.transact(Actor::agent(), true, move |replica, _| {
+            self.membership.replica.transact(Actor::agent(), wants_receipts, move |replica, _| {
                 rewrite_next_key(replica, &name).map(|edits| ((), edits)).ok_or(())
             });
         let Ok(((), AcknowledgedWrite { receipts: Some(receipts), .. })) = transaction.await else {

@@ -40,7 +40,8 @@ impl CertContext {
         if let (Err(error), None) = (&result, case.last_failure()) {
             // Record no retry delay. These attempts never reach the CA, so the job's own backoff is
             // enough.
-            let mut failure = case.failure_entry(&error.to_string(), self.now_ms(), 0);
+            let no_pause_ms = 0;
+            let mut failure = case.failure_entry(&error.to_string(), self.now_ms(), no_pause_ms);
             failure.retry_ms = failure.at_ms;
             self.write_record(&case.slot, vec![Entry::Failure(Some(failure))]).await?;
         }

@@ -60,15 +60,15 @@ impl Root {
     }
 }
 
-/// Signs a leaf with a lifetime of `seconds` and returns its chain. `ca_key` is the key of the
-/// newest root.
+/// Signs a leaf with a lifetime of `lifetime_seconds` and returns its chain. `ca_key` is the key of
+/// the newest root, and `key` that of the leaf, both in PEM.
 pub(super) fn sign_leaf_certificate(
     authority: &Authority,
     ca_key: &str,
     key: &str,
     names: &[String],
     now_ms: u64,
-    seconds: u64,
+    lifetime_seconds: u64,
 ) -> Result<String, CertError> {
     let root = authority.next_certificate.as_ref().unwrap_or(&authority.certificate);
     let validity = x509::leaf(&x509::certificates(root)?[0])?;
@@ -79,7 +79,7 @@ pub(super) fn sign_leaf_certificate(
                 .to_owned(),
         ));
     }
-    if validity.until_ms < now_ms + seconds * 1000 {
+    if validity.until_ms < now_ms + lifetime_seconds * 1000 {
         return Err(CertError::Generation(
             "the root of the internal CA expires soon: run `peerage ca rotate`".to_owned(),
         ));
@@ -87,7 +87,7 @@ pub(super) fn sign_leaf_certificate(
     // Prefix the common name so that it does not look like a host name. Some clients would check
     // that against the name constraints.
     let subject = format!("peerage {:.50}", names.first().map_or("", String::as_str));
-    let mut parameters = certificate_params(names, &subject, now_ms, seconds)?;
+    let mut parameters = certificate_params(names, &subject, now_ms, lifetime_seconds)?;
     parameters.is_ca = IsCa::ExplicitNoCa;
     parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     let key = KeyPair::from_pem(key).map_err(generation_error)?;
@@ -117,13 +117,13 @@ fn certificate_params(
     names: &[String],
     subject: &str,
     now_ms: u64,
-    seconds: u64,
+    lifetime_seconds: u64,
 ) -> Result<CertificateParams, CertError> {
-    let from =
-        (now_ms / 1000).saturating_sub((seconds / BACKDATE_DIVISOR).min(BACKDATE_SECONDS_MAX));
+    let from_seconds = (now_ms / 1000)
+        .saturating_sub((lifetime_seconds / BACKDATE_DIVISOR).min(BACKDATE_SECONDS_MAX));
     let mut parameters = CertificateParams::new(names).map_err(generation_error)?;
-    parameters.not_before = to_date_time(from)?;
-    parameters.not_after = to_date_time(from + seconds)?;
+    parameters.not_before = to_date_time(from_seconds)?;
+    parameters.not_after = to_date_time(from_seconds + lifetime_seconds)?;
     parameters.distinguished_name = DistinguishedName::new();
     parameters.distinguished_name.push(DnType::CommonName, subject);
     parameters.use_authority_key_identifier_extension = true;

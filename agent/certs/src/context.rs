@@ -41,6 +41,7 @@ pub struct CertContext {
     pub(super) helper: HelperClient,
     /// Held while an account is registered or its key is rolled over.
     pub(super) account_lock: Mutex<()>,
+    /// When this context was created, on the node's monotonic clock.
     started: Duration,
 }
 
@@ -67,17 +68,17 @@ impl CertContext {
     pub fn fleet(&self) -> Fleet {
         let now = self.node.now();
         let statuses = self.membership.members.statuses();
-        let wall_ms =
-            |at| now.wall_ms.saturating_sub(now.mono.saturating_sub(at).as_millis() as u64);
+        let mono_to_wall_ms =
+            |mono| now.wall_ms.saturating_sub(now.mono.saturating_sub(mono).as_millis() as u64);
         let Views { roster, certs: catalog, .. } = self.membership.replica.views().borrow().clone();
         let away =
             statuses.iter().filter(|(_, status)| matches!(status.state, State::Down | State::Left));
         Fleet {
             catalog,
             roster,
-            away: away.map(|(node, status)| (*node, wall_ms(status.since))).collect(),
+            away: away.map(|(node, status)| (*node, mono_to_wall_ms(status.since))).collect(),
             me: self.membership.me,
-            started_ms: wall_ms(self.started),
+            started_ms: mono_to_wall_ms(self.started),
             now_ms: now.wall_ms,
         }
     }
@@ -127,8 +128,9 @@ impl CertContext {
                 }
                 _ => false,
             };
-            if !key_may_arrive || !matches!(timeout_at(deadline, views.changed()).await, Ok(Ok(())))
-            {
+            let should_retry =
+                key_may_arrive && matches!(timeout_at(deadline, views.changed()).await, Ok(Ok(())));
+            if !should_retry {
                 return Err(CertError::Unavailable(format!(
                     "this node cannot decrypt the {field} of {path}: `peerage settings get {path} \
                      --reveal` shows why"
@@ -148,7 +150,8 @@ impl CertContext {
                 Fleet { catalog: views.certs.clone(), roster: views.roster.clone(), ..fleet };
             decide(replica, &fleet).map(|edits| ((), edits)).ok_or(())
         };
-        match self.membership.replica.transact(Actor::agent(), false, decide).await {
+        let wants_receipts = false;
+        match self.membership.replica.transact(Actor::agent(), wants_receipts, decide).await {
             Err(TransactionError::Failed(error)) => Err(error.into()),
             written => Ok(written.is_ok()),
         }

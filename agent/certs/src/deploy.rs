@@ -30,8 +30,10 @@ impl CertContext {
         // own certificate, but not the key.
         let is_key_lost = node_slot == case.slot
             && self.vault.load_key_and_chain(&node_slot, &issued.key).await?.is_none();
+        // With any reason other than age, a renewal is pending already.
         if is_key_lost && case.renewal_reason_and_time().0 == Reason::Age {
             info!(certificate = %case.slot.name, "requesting a renewal, because the key is lost");
+            // A request counts only if it is later than the one that the certificate fulfils.
             let asked_ms = self.now_ms().max(issued.fulfils.saturating_add(1));
             self.write_record(&node_slot, vec![Entry::Renew(asked_ms)]).await?;
         }
@@ -39,7 +41,6 @@ impl CertContext {
         debug!(certificate = %case.slot.name, serial = issued.leaf.serial, "deploying");
         let outcome = self.install_and_verify(case).await;
         let fault = outcome.as_ref().err().map(ToString::to_string);
-        let serial = &issued.leaf.serial;
         // Compare only success or failure, not the error text. A failing command's message can
         // differ each time, which must not cause a commit each time.
         let status = case.deployment_status(case.fleet.me);
@@ -47,13 +48,15 @@ impl CertContext {
             return outcome;
         }
 
+        let serial = &issued.leaf.serial;
         let previous = case.fleet.catalog.record(&node_slot).deployed.as_ref();
         let previous_serial = previous.and_then(|deployed| deployed.serial.clone());
-        let (serial, what) = match &fault {
+        let (deployed_serial, what) = match &fault {
             None => (Some(serial.clone()), format!("is deployed: serial {serial}")),
             Some(why) => (previous_serial, format!("is issued, not deployed: {why}")),
         };
-        let deployed = Deployed { serial, subject, basis: case.retry_trigger_hash(), fault };
+        let deployed =
+            Deployed { serial: deployed_serial, subject, basis: case.retry_trigger_hash(), fault };
         self.write_record(&node_slot, vec![Entry::Deployed(deployed)]).await?;
         self.emit_event(&node_slot.name, &what);
         outcome
@@ -103,7 +106,9 @@ impl CertContext {
                 .map_err(|_| CertError::Deploy(format!("{mode} is not a valid file mode")))?;
             let serial = leaf.serial.clone();
             let files = CertFiles { folder, serial, key, chain, mode, owner, group, adopt };
-            if self.helper.request(&Request::Deploy(files)).await.map_err(CertError::helper)? {
+            let has_written =
+                self.helper.request(&Request::Deploy(files)).await.map_err(CertError::helper)?;
+            if has_written {
                 info!(certificate = %case.slot.name, serial = leaf.serial, "wrote the files");
                 needs_reload = true;
             }

@@ -106,13 +106,16 @@ impl CertJobPool {
     /// pass did not request, and returns when the first cooldown ends.
     pub(super) fn end_scheduling_pass(&mut self, pass_start: Instant) -> Option<Instant> {
         self.states.retain(|_, state| {
-            std::mem::take(&mut state.is_requested) || state.cooldown_until.is_none()
+            // Taking the flag resets it for the next pass.
+            let was_requested = std::mem::take(&mut state.is_requested);
+            let is_running = state.cooldown_until.is_none();
+            was_requested || is_running
         });
         let cooldowns = self.states.values().filter_map(|state| state.cooldown_until);
         cooldowns.filter(|until| *until > pass_start).min()
     }
 
-    /// Waits until at least one job has finished.
+    /// Waits until at least one job has finished. Never returns if none is running.
     pub(super) async fn wait_for_completion(&mut self) {
         let mut next = self.tasks.join_next_with_id().await;
         if next.is_none() {

@@ -69,6 +69,7 @@ impl CertContext {
             limits_consumed: Vec::new(),
         };
 
+        // Give up at 90% of the timeout, before other nodes consider the attempt stalled.
         let time_limit = Duration::from_millis(case.attempt_timeout_ms() / 10 * 9);
         let certificate = &case.slot.name;
         let task = self.node.tasks().begin(TaskRecord::new(
@@ -171,7 +172,8 @@ impl OrderAttempt<'_> {
         }
         // Reject a certificate that has already used up 90% of its lifetime, because it would be
         // renewed in an endless loop.
-        if chain.leaf.at_ms(900) < self.context.now_ms() {
+        let used_thousandths = 900;
+        if chain.leaf.at_ms(used_thousandths) < self.context.now_ms() {
             return Err(CertError::InvalidCertificate(
                 "the new certificate is about to expire: check this node's clock".to_owned(),
             ));
@@ -244,7 +246,8 @@ impl OrderAttempt<'_> {
             authorizations.iter().filter(|authorization| authorization.status == Status::Pending)
         {
             let name = authorization.name();
-            if !names.iter().any(|name| name.trim_start_matches("*.") == authorization.host()) {
+            if !names.iter().any(|ordered| ordered.trim_start_matches("*.") == authorization.host())
+            {
                 return Err(CertError::Order(format!(
                     "the CA requested validation of {name:?}, which was not ordered"
                 )));
@@ -312,8 +315,10 @@ impl OrderAttempt<'_> {
                 self.limits_consumed.push((Limit::Failures, authorization.host().to_owned()));
             }
         }
+        if !reasons.is_empty() {
+            return Ok(reasons.join("; "));
+        }
         Ok(match &order.error {
-            _ if !reasons.is_empty() => reasons.join("; "),
             Some(problem) => format!("the CA marked the order as invalid: {problem}"),
             None => "the CA marked the order as invalid without a reason".to_owned(),
         })
@@ -370,7 +375,7 @@ impl OrderAttempt<'_> {
         let now_ms = context.now_ms();
         let attempt_id = order.attempt.take();
         let directory = directory.to_owned();
-        let pause_ms = match failure {
+        let pause_end_ms = match failure {
             CertError::Ca(error)
                 if error.is_transient() || error.is_problem("accountDoesNotExist") =>
             {
@@ -379,12 +384,12 @@ impl OrderAttempt<'_> {
             }
             _ => 0,
         };
-        let failed_attempt = case.failure_entry(&failure.to_string(), now_ms, pause_ms);
+        let failed_attempt = case.failure_entry(&failure.to_string(), now_ms, pause_end_ms);
         if failed_attempt.count.is_multiple_of(ATTEMPTS_PER_ORDER_MAX) {
             order.url = None;
         }
 
-        let again = rfc3339(failed_attempt.retry_ms.max(pause_ms));
+        let again = rfc3339(failed_attempt.retry_ms.max(pause_end_ms));
         let what =
             format!("was not issued, and will be retried at {again}: {}", failed_attempt.words);
         let written = context.update_record(&case.slot, move |latest| {

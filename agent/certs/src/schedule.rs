@@ -18,6 +18,7 @@ use super::actions::issuing_account;
 use super::jobs::{CertJob, CertJobPool, CertJobResult};
 use super::{CertContext, WebCertificate};
 
+// The cooldowns that a job returns: how long it does not run again with the same input.
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -117,7 +118,8 @@ impl CertScheduler {
         // Clean up only after an hour of uptime, because a node that has just started might not
         // have all records yet.
         if fleet.now_ms > fleet.started_ms + HOUR.as_millis() as u64 {
-            self.jobs.start_if_due(CertJob::Sweep, 0, || {
+            let constant_input_hash = 0;
+            self.jobs.start_if_due(CertJob::Sweep, constant_input_hash, || {
                 remove_unused_keys_and_records(self.context.clone())
             });
         }
@@ -134,10 +136,15 @@ impl CertScheduler {
 
     /// Returns whether `at_ms` has passed. If not, schedules a pass for that time at the latest.
     fn is_due(&mut self, fleet: &Fleet, at_ms: u64) -> bool {
+        self.wake_at(fleet, at_ms);
+        at_ms <= fleet.now_ms
+    }
+
+    /// Schedules a pass for `at_ms` at the latest, unless that time has passed.
+    fn wake_at(&mut self, fleet: &Fleet, at_ms: u64) {
         if at_ms > fleet.now_ms {
             self.wake_ms = self.wake_ms.min(at_ms);
         }
-        at_ms <= fleet.now_ms
     }
 
     fn reconcile_accounts(&mut self, fleet: &Fleet) -> OrderBlockers {
@@ -158,8 +165,7 @@ impl CertScheduler {
             let mut due = BTreeSet::new();
             for queued in fleet.queue(name) {
                 if let Some(hold) = queued.hold {
-                    // This only schedules a pass for the end of the block.
-                    self.is_due(fleet, hold.until_ms().unwrap_or(u64::MAX));
+                    self.wake_at(fleet, hold.until_ms().unwrap_or(u64::MAX));
                     blockers.insert(queued.slot, hold);
                     continue;
                 }
@@ -186,7 +192,8 @@ impl CertScheduler {
         let slot = &case.slot;
         let action = case.next_action();
         match action {
-            NextAction::Rest(until_ms) => drop(self.is_due(fleet, until_ms)),
+            NextAction::Rest(until_ms) => self.wake_at(fleet, until_ms),
+            // After a member returns, wait for its records: it may have renewed the certificate.
             NextAction::Enqueue | NextAction::Sign
                 if !self.is_due(fleet, case.caught_up_ms(self.returned_ms)) => {}
             _ => {
@@ -200,10 +207,10 @@ impl CertScheduler {
             }
         }
 
-        let Some(issued) = case.record.issued.as_ref().filter(|_| is_usable_on_this_node(case))
-        else {
+        let Some(issued) = &case.record.issued else { return };
+        if !is_usable_on_this_node(case) {
             return;
-        };
+        }
         let input_hash = digest(&(case.deployment_hash(), case.retry_trigger_hash()));
         self.start_job_if_due(fleet, slot, CertJob::Deploy(slot.clone()), input_hash);
         let has_expired = self.is_due(fleet, issued.leaf.until_ms);
@@ -221,7 +228,9 @@ impl CertScheduler {
             candidates.filter_map(|case| Some((&case.slot, case.record.issued.as_ref()?)));
         let mut candidates = Vec::from_iter(candidates);
         candidates.sort_by_key(|(_, issued)| {
-            (issued.leaf.until_ms <= fleet.now_ms, matches!(issued.source, Source::Internal { .. }))
+            let has_expired = issued.leaf.until_ms <= fleet.now_ms;
+            let is_internal = matches!(issued.source, Source::Internal { .. });
+            (has_expired, is_internal)
         });
         if candidates.is_empty() {
             return self.web.revert_to_self_signed();
@@ -368,7 +377,8 @@ async fn remove_unused_keys_and_records(context: Arc<CertContext>) -> CertJobRes
     let removed = context.commit_edits(|_, fleet| {
         let orphans = fleet.catalog.orphans(&fleet.roster, fleet.now_ms);
         let removals = orphans.map(|slot| (slot.path(), Edit { remove: true, ..Edit::default() }));
-        (fleet.rank("sweep") == 0).then(|| removals.collect())
+        let is_first_in_rank = fleet.rank("sweep") == 0;
+        is_first_in_rank.then(|| removals.collect())
     });
     removed.await.map(|_| HOUR)
 }

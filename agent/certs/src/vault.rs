@@ -26,6 +26,9 @@ use crate::CertError;
 /// unreferenced, because it is written before its record.
 const ORPHAN_MIN_AGE: Duration = Duration::from_secs(600);
 
+/// Length of the ids that [`x509::key_id`] returns.
+const KEY_ID_HEX_DIGITS: usize = 32;
+
 /// A private key and its chain, in PEM.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct KeyAndChain {
@@ -137,7 +140,7 @@ fn write_key_file(folder: &Path, id: &str, pair: &KeyAndChain) -> io::Result<()>
 
 fn read_key_file(folder: &Path, id: &str) -> io::Result<Option<KeyAndChain>> {
     // Validate the id, because any member can write it to a record.
-    if id.len() != 32 || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+    if id.len() != KEY_ID_HEX_DIGITS || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Ok(None);
     }
     match fs::read(folder.join(id)) {
@@ -147,7 +150,9 @@ fn read_key_file(folder: &Path, id: &str) -> io::Result<Option<KeyAndChain>> {
 }
 
 fn remove_key_files_except(folder: &Path, ids: &BTreeSet<String>, now_ms: u64) -> io::Result<()> {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+    // The directory does not exist until the first key is stored.
+    let Ok(entries) = fs::read_dir(folder) else { return Ok(()) };
+    for entry in entries.flatten() {
         let age = entry.metadata()?.modified()?.elapsed().unwrap_or_default();
         let id = entry.file_name().to_string_lossy().into_owned();
         if age <= ORPHAN_MIN_AGE || ids.contains(&id) {

@@ -210,6 +210,7 @@ impl WebCertificate {
         if let Some(current) = state.current.clone()
             && self.is_up_to_date(&current, &state.inputs, &inputs, now_ms)
         {
+            // The clock was not corrected within the grace period, so accept it as right.
             if let Some((_, self_signed)) =
                 state.provisional.take_if(|(since, _)| since.elapsed() >= CLOCK_GRACE_PERIOD)
             {

@@ -128,6 +128,7 @@ pub fn leaf(der: &[u8]) -> Result<Leaf, CertError> {
                 names.extend(alt_names.general_names.iter().filter_map(subject_alt_name));
             }
             ParsedExtension::AuthorityKeyIdentifier(authority) => {
+                // The id for renewal information (RFC 9773, section 4.1).
                 renewal_id = authority.key_identifier.as_ref().map(|id| {
                     [id.0, certificate.raw_serial()]
                         .map(|bytes| BASE64URL_NOPAD.encode(bytes))

@@ -174,13 +174,14 @@ impl Client {
     ) -> Result<(Order, Option<Authorization>), AcmeError> {
         let start = Instant::now();
         let mut polls = 0;
-        let mut first_error = None;
+        let mut first_error_at = None;
         while order.status == Status::Pending {
             order = self.poll_order(&order, start, polls).await?;
             polls += 1;
-            if order.status != Status::Pending
-                || (is_last_round && start.elapsed() < ERROR_CHECK_DELAY)
-            {
+            if order.status != Status::Pending {
+                break;
+            }
+            if is_last_round && start.elapsed() < ERROR_CHECK_DELAY {
                 continue;
             }
 
@@ -192,7 +193,7 @@ impl Client {
             // Ask again for the validations that have failed, for a limited time.
             open.retain(|authorization| authorization.challenges[0].error.is_some());
             if !open.is_empty()
-                && first_error.get_or_insert_with(Instant::now).elapsed() >= CHALLENGE_RETRY_TIME
+                && first_error_at.get_or_insert_with(Instant::now).elapsed() >= CHALLENGE_RETRY_TIME
             {
                 return Ok((order, open.into_iter().next()));
             }
@@ -204,6 +205,7 @@ impl Client {
     }
 
     /// Fetches the pending authorizations that have one of `offers`, without their other challenges.
+    /// Each has at least one challenge left.
     async fn pending_authorizations(
         &mut self,
         order: &Order,

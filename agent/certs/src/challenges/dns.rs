@@ -166,7 +166,8 @@ impl ChallengeResolver {
         servers.sort();
         servers.dedup();
         servers.truncate(SERVERS_MAX);
-        if servers.is_empty() && !hosts.is_empty() { self.resolvers.clone() } else { servers }
+        let is_apex = !hosts.is_empty();
+        if is_apex && servers.is_empty() { self.resolvers.clone() } else { servers }
     }
 }
 
@@ -214,7 +215,8 @@ async fn query_any_server(
         in_flight.extend(remaining.next().map(|server| query_server(*server, name, kind)));
         let Ok(reply) = timeout(NEXT_SERVER_AFTER, in_flight.next()).await else { continue };
         let reply = reply.expect("the loop ends with the last reply");
-        if reply.is_ok() || in_flight.len() + remaining.len() == 0 {
+        let is_last_reply = in_flight.len() + remaining.len() == 0;
+        if reply.is_ok() || is_last_reply {
             return reply;
         }
     }

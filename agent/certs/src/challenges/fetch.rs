@@ -63,8 +63,8 @@ pub(super) async fn verify_http_challenge(
     thumbprint: &str,
 ) -> Result<(), PreflightError> {
     let Challenge { name, token } = challenge;
-    let is_public = address.port() == HTTP_PORT;
-    let port = if is_public { String::new() } else { format!(":{}", address.port()) };
+    let is_standard_port = address.port() == HTTP_PORT;
+    let port = if is_standard_port { String::new() } else { format!(":{}", address.port()) };
     let url = format!("http://{}{port}{WELL_KNOWN}{token}", bracketed(name));
     let mut url: Uri = url.parse().map_err(|_| format!("{name} is not a valid host name"))?;
     let stream = match TcpStream::connect(address).await {
@@ -80,15 +80,15 @@ pub(super) async fn verify_http_challenge(
         url = resolve_redirect(&url, location)
             .ok_or("it redirects to a URL that is not HTTP or HTTPS")?;
         let (host, port) = host_and_port(&url);
-        if is_public && ![HTTP_PORT, HTTPS_PORT].contains(&port) {
+        if is_standard_port && ![HTTP_PORT, HTTPS_PORT].contains(&port) {
             return Err(format!(
                 "it redirects to port {port}, but a CA only follows redirects to ports 80 \
                      and 443"
             )
             .into());
         }
-        let same_server = host.eq_ignore_ascii_case(name).then_some(address.ip());
-        let followed = follow_redirect(dns, &url, same_server).await;
+        let same_server_ip = host.eq_ignore_ascii_case(name).then_some(address.ip());
+        let followed = follow_redirect(dns, &url, same_server_ip).await;
         response =
             followed.map_err(|why| format!("after a redirect to {host}, port {port}: {why}"))?;
     }
@@ -113,10 +113,10 @@ pub(super) async fn verify_http_challenge(
 async fn follow_redirect(
     dns: &ChallengeResolver,
     url: &Uri,
-    same_server: Option<IpAddr>,
+    same_server_ip: Option<IpAddr>,
 ) -> Result<FetchResponse, PreflightError> {
     let (host, port) = host_and_port(url);
-    let addresses = match same_server {
+    let addresses = match same_server_ip {
         Some(ip) => vec![ip],
         None => dns.resolve_addresses(host).await?,
     };
@@ -178,6 +178,7 @@ pub(super) fn resolve_redirect(from: &Uri, location: &str) -> Option<Uri> {
         _ if location.starts_with("//") => format!("{scheme}:{location}"),
         _ if location.starts_with('/') => format!("{scheme}://{authority}{location}"),
         _ if location.starts_with('?') => format!("{scheme}://{authority}{path}{location}"),
+        // A colon in the first segment ends a scheme, so the URL is absolute.
         _ if location.split(['/', '?']).next()?.contains(':') => location.to_owned(),
         _ => format!("{scheme}://{authority}{}/{location}", path.rsplit_once('/')?.0),
     };

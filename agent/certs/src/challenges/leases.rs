@@ -28,6 +28,8 @@ pub(super) const VALIDATION_MAX: Duration = Duration::from_secs(300);
 
 /// Maximum total number of leases under which this node serves http-01 challenges.
 const LEASES_MAX: usize = 1024;
+
+/// Maximum number of leases for one requesting member.
 pub(super) const LEASES_EACH_MAX: usize = 256;
 
 /// Maximum number of files per lease: enough for an order and its replacement.
@@ -103,12 +105,14 @@ impl Leases {
             Instant::now() + Duration::from_secs(plugin.self_check_timeout) + VALIDATION_MAX;
         let existing =
             table.leases.iter().position(|lease| lease.id == id && lease.endpoint == endpoint);
-        let index = existing.unwrap_or(table.leases.len());
-        if existing.is_none() {
+        let index = if let Some(index) = existing {
+            index
+        } else {
             let hosts = Arc::new(leased_hosts);
             let lease = Lease { id, endpoint, hosts, files: BTreeSet::new(), expires_at };
             self.add_lease(&mut table, lease).await?;
-        }
+            table.leases.len() - 1
+        };
         let lease = &mut table.leases[index];
         lease.expires_at = expires_at;
         self.changed.notify_one();
@@ -233,6 +237,7 @@ impl Leases {
         true
     }
 
+    /// Writes `text` to the file of `token`, or removes the file if `text` is `None`.
     async fn write_or_remove_token_file(
         &self,
         root: &Path,

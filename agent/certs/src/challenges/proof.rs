@@ -37,6 +37,8 @@ const RENEW_AFTER: Duration = Duration::from_secs(30);
 
 /// Maximum number of peers that take part in the pre-flight check.
 const VANTAGE_PEERS_MAX: usize = 2;
+
+/// Maximum number of peers that are asked to take part in it.
 const CANDIDATES_MAX: usize = 4;
 
 /// Backoff between the rounds of a pre-flight check.
@@ -130,6 +132,7 @@ impl Proof {
         let mut peers = self.select_check_peers().await;
         loop {
             let observations = self.run_check_round(&mut peers, challenges).await;
+            // A blind observer has no IPv6 route to the target, which waiting does not fix.
             let is_final =
                 observations.iter().all(|(_, result)| result.fault.is_none() || result.is_blind);
             if is_final || Instant::now() >= deadline {
@@ -190,9 +193,10 @@ impl Proof {
     /// Returns the tokens that need a file in a webroot. Empty for other plugins, whose listener
     /// computes the response from the token.
     fn webroot_tokens(&self, challenges: &[Challenge]) -> Vec<String> {
-        let is_webroot = matches!(self.plugin.method, Method::Webroot { .. });
-        let with_files =
-            challenges.iter().filter(|challenge| is_webroot && is_token(&challenge.token));
+        if !matches!(self.plugin.method, Method::Webroot { .. }) {
+            return Vec::new();
+        }
+        let with_files = challenges.iter().filter(|challenge| is_token(&challenge.token));
         with_files.map(|challenge| challenge.token.clone()).collect()
     }
 
@@ -203,6 +207,7 @@ impl Proof {
         let membership = &self.prover.membership;
         let mut candidates = Vec::from_iter(membership.members.alive());
         candidates.shuffle(&mut rand::rng());
+        // Connected peers come first.
         candidates.sort_by_cached_key(|node| !membership.mesh.is_connected(*node));
         let request = self.build_check_request(&[]);
         let mut replies: FuturesUnordered<_> = candidates

@@ -17,6 +17,8 @@ const DATAGRAM_BYTES_MAX: usize = 4096;
 
 /// The QR flag in the third byte of a DNS message, which marks a reply (RFC 1035, section 4.1.1).
 const IS_REPLY: u8 = 0x80;
+
+/// The TC flag in the same byte.
 const IS_TRUNCATED: u8 = 0x02;
 
 /// Sends a DNS message and returns the reply. The server can receive the message twice, over UDP
@@ -76,5 +78,6 @@ async fn exchange_tcp(server: SocketAddr, message: &[u8]) -> io::Result<Vec<u8>>
 }
 
 fn is_reply_to(reply: &[u8], message: &[u8]) -> bool {
-    reply.get(..2) == message.get(..2) && reply.get(2).is_some_and(|flags| flags & IS_REPLY != 0)
+    let has_same_id = reply.get(..2) == message.get(..2);
+    has_same_id && reply.get(2).is_some_and(|flags| flags & IS_REPLY != 0)
 }

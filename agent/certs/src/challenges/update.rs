@@ -63,9 +63,11 @@ impl Primary {
         let (server, zone) = self.find_zone(name).await?;
         let value = TXT::try_from(value).map_err(CertError::challenge)?;
         let record = Record::from_rdata(name.clone(), TTL_SECONDS, RData::TXT(value));
+        let must_exist = false;
+        let use_edns = false;
         let mut message = match change {
-            TxtChange::Add => update_message::append(record.into(), zone, false, false),
-            TxtChange::Remove => update_message::delete_by_rdata(record.into(), zone, false),
+            TxtChange::Add => update_message::append(record.into(), zone, must_exist, use_edns),
+            TxtChange::Remove => update_message::delete_by_rdata(record.into(), zone, use_edns),
         };
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         let verifier = message.finalize(&self.signer, now).map_err(CertError::challenge)?;

@@ -228,7 +228,8 @@ impl<'a, T: Transport> Client<'a, T> {
         for page in 1..=MAX_PAGES {
             let reply = self.get(&format!("{path}&per_page={PAGE_SIZE}&page={page}")).await?;
             records.extend(self.parse::<Vec<R>>(&reply, pointer)?);
-            if records.len() < page * PAGE_SIZE {
+            let is_last_page = records.len() < page * PAGE_SIZE;
+            if is_last_page {
                 return Ok(records);
             }
         }
@@ -243,18 +244,19 @@ impl<'a, T: Transport> Client<'a, T> {
 
     /// Finds the longest zone that contains the record, by reading `path` for each candidate.
     ///
-    /// A zone exists if the read succeeds and the body at `list`, if given, is a non-empty array.
+    /// A zone exists if the read succeeds and the value at the JSON pointer `list_pointer`, if
+    /// given, is a non-empty array.
     pub(super) async fn find_zone(
         &mut self,
         path: impl Fn(ZoneName<'_>) -> String,
-        list: Option<&str>,
+        list_pointer: Option<&str>,
     ) -> Result<(ZoneName<'a>, Reply), ProviderError> {
         let mut error = self.update.no_zone();
         for name in self.update.zone_candidates() {
             let reply = self.send("GET", &path(name), None).await?;
             match reply.outcome {
-                Outcome::Success => match list {
-                    Some(list) if self.parse::<Vec<Value>>(&reply, list)?.is_empty() => {}
+                Outcome::Success => match list_pointer {
+                    Some(pointer) if self.parse::<Vec<Value>>(&reply, pointer)?.is_empty() => {}
                     _ => return Ok((name, reply)),
                 },
                 Outcome::NotFound => {}

@@ -91,7 +91,7 @@ async fn find_zone_id(
     let (_, reply) = client
         .find_zone(|name| format!("/zones?name={}{account}", name.zone), Some("/result"))
         .await?;
-    // A domain that moves between accounts is listed in both.
+    // A domain that moves between accounts is listed in both, so prefer the active zone.
     let zones: Vec<Zone> = client.parse(&reply, "/result")?;
     let zone = zones.into_iter().min_by_key(|zone| zone.status.as_deref() != Some("active"));
     zone.map(|zone| zone.id).ok_or_else(|| update.no_zone())

@@ -58,7 +58,8 @@ pub(super) async fn apply(
         Some(reply) => client.parse(&reply, "/rrset/records")?,
         None => Vec::new(),
     };
-    if !update.is_needed(records.iter().any(|record| update.matches(&record.value))) {
+    let has_value = records.iter().any(|record| update.matches(&record.value));
+    if !update.is_needed(has_value) {
         return Ok(());
     }
     let mut body = json!({ "records": [{ "value": update.quoted() }] });

@@ -31,12 +31,13 @@ fn classify(reply: &Reply) -> Option<Outcome> {
     }
     let code = reply.string("/code").unwrap_or_default();
     let message = reply.string("/message").unwrap_or_default().to_lowercase();
-    let is = |prefix, phrase| code.starts_with(prefix) || message.contains(phrase);
-    if is("INVALID_API_KEYS", "invalid api key") {
+    let is_error = |code_prefix, phrase| code.starts_with(code_prefix) || message.contains(phrase);
+    if is_error("INVALID_API_KEYS", "invalid api key") {
         Some(Outcome::Unauthorized)
-    } else if is("API_ACCESS_DISABLED", "not opted in") {
+    } else if is_error("API_ACCESS_DISABLED", "not opted in") {
         Some(Outcome::Forbidden)
-    } else if is("INVALID_DOMAIN", "invalid domain") || is("INVALID_RECORD_ID", "invalid record id")
+    } else if is_error("INVALID_DOMAIN", "invalid domain")
+        || is_error("INVALID_RECORD_ID", "invalid record id")
     {
         Some(Outcome::NotFound)
     } else if code == "DUPLICATE_RECORD" {

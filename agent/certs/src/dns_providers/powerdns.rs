@@ -69,8 +69,13 @@ pub(super) async fn apply(
     let new_ttl = update.optional("PDNS_Ttl").and_then(|ttl| ttl.parse().ok()).unwrap_or(TTL);
     // An RRset that has only comments is listed with no records and a TTL of zero.
     let rrset = rrset.filter(|rrset| !rrset.records.is_empty());
-    let (ttl, mut records) = rrset.map_or((new_ttl, Vec::new()), |set| (set.ttl, set.records));
-    if !update.is_needed(records.iter().any(|r| !r.disabled && update.matches(&r.content))) {
+    let (ttl, mut records) = match rrset {
+        Some(rrset) => (rrset.ttl, rrset.records),
+        None => (new_ttl, Vec::new()),
+    };
+    let has_value =
+        records.iter().any(|record| !record.disabled && update.matches(&record.content));
+    if !update.is_needed(has_value) {
         return Ok(());
     }
 

@@ -79,6 +79,7 @@ pub(crate) async fn run_token_command(
         }
         TokenCommand::Revoke { mut names, confirmation } => {
             let name = names.pop().unwrap_or_default();
+            // The request has no user, so check here that this user has such a token.
             if let Some(user) = names.pop() {
                 let mut tokens = client.call(&ListTokens {}).await?;
                 tokens.retain(|token| token.user.to_lowercase() == user.to_lowercase());

@@ -151,8 +151,8 @@ fn warn_if_default_replaced(grant: &Grant, console: &mut Console) {
     };
     // The grant matches the default permissions only if it has the same role, never expires and
     // propagates to subpaths.
-    let is_as_much = grant.role == role && grant.until.is_none() && grant.propagate;
-    if grant.path == "/" && !grant.forbid && !is_as_much {
+    let equals_default = grant.role == role && grant.until.is_none() && grant.propagate;
+    if grant.path == "/" && !grant.forbid && !equals_default {
         console.print_info(format_args!(
             "the default permissions of {whom} no longer apply; to keep them:\n  peerage grant add \
              --to {} --role {role} --path /",
@@ -184,12 +184,15 @@ async fn list_grants(client: &Client, console: &mut Console) -> CliResult {
         ]);
     }
     console.print_table(&table)?;
-    grants.iter().for_each(|grant| warn_if_unmatched(grant, console));
+    for grant in &grants {
+        warn_if_unmatched(grant, console);
+    }
     Ok(())
 }
 
 /// Returns the short id that `peerage grant remove` accepts.
 fn short_id(grant: &Grant) -> &str {
+    // An id with a colon is a name, such as `default:others`.
     if grant.id.contains(':') { &grant.id } else { grant.id.get(..8).unwrap_or(&grant.id) }
 }
 

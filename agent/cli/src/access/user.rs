@@ -183,10 +183,11 @@ pub(crate) async fn run_user_command(
             let removal = client.call(&RemoveUser { user: name }).await?;
             super::group::print_removal_result(&removal, "user", console)
         }
-        UserCommand::Passwd { name, password_stdin, revoke_tokens } => {
+        UserCommand::Passwd { name, password_stdin, mut revoke_tokens } => {
             let password = read_new_password(password_stdin, console)?;
-            let revoke_tokens = revoke_tokens
-                || (console.can_prompt() && ask_to_revoke_tokens(&name, client, console).await?);
+            if !revoke_tokens && console.can_prompt() {
+                revoke_tokens = ask_to_revoke_tokens(&name, client, console).await?;
+            }
             let request = SetPassword { user: name, password, current: None, revoke_tokens };
             print_password_change(&client.call(&request).await?, console)
         }
@@ -235,6 +236,7 @@ async fn ask_to_revoke_tokens(
 ) -> Result<bool, CliError> {
     // A caller who may not list them is shown them after the change.
     let users = client.call(&ListUsers {}).await.unwrap_or_default();
+    // `user` may be an id, but a token lists its user by name.
     let name =
         users.iter().find(|other| other.user.id == user).map_or(user, |other| &other.user.name);
     let mut tokens = Table::new(&["TOKEN", "SCOPES", "CREATED"]);
@@ -384,7 +386,10 @@ async fn show_user(name: &str, client: &Client, console: &mut Console) -> CliRes
     let users = client.call(&ListUsers {}).await?;
     let by_name =
         users.iter().find(|details| details.user.name.to_lowercase() == name.to_lowercase());
-    let by_id = users.iter().find(|details| name.len() >= 8 && details.user.id.starts_with(name));
+    const ID_PREFIX_CHARS_MIN: usize = 8;
+    let by_id = users
+        .iter()
+        .find(|details| name.len() >= ID_PREFIX_CHARS_MIN && details.user.id.starts_with(name));
     let Some(details @ UserDetails { user, realm }) = by_name.or(by_id) else {
         let error = ApiError::new(ErrorCode::NotFound, format!("there is no user {name:?}"));
         return Err(error.hint("`peerage user list` shows them").into());

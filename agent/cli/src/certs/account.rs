@@ -150,6 +150,7 @@ async fn add_account(args: AddArgs, client: &Client, console: &mut Console) -> C
         ca: args.ca_file.map(|file| read_text_file(&file, FILE_BYTES_MAX, console)).transpose()?,
     };
     let account = match console.with_progress(CONTACTING_CA, client.call(&request)).await {
+        // The CA has terms of service that the user has not agreed to.
         Err(error) if error.code == ErrorCode::NeedsForce => {
             if !console.can_prompt() {
                 return Err(error.hint("read them, and agree with --agree-tos").into());

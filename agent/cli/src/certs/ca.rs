@@ -65,14 +65,16 @@ pub(crate) async fn run_ca_command(
         return console.print_line(escape_controls(&ca.pem).trim_end());
     }
     console.print_table(&ca_table(&ca))?;
-    console.print_info(match (ca.awaits_finish(), ca.known_to.is_empty()) {
-        (true, _) => {
-            "install the output of `peerage ca export` on all clients, then run `peerage ca rotate \
-             --finish`"
-        }
-        (_, false) => "a former member can still sign: run `peerage ca rotate`, and then --finish",
-        _ if finishes => "remove the old root from all clients: until then they trust its key",
-        _ => "`peerage ca export` prints the file that clients trust",
+    let is_known_to_former_member = !ca.known_to.is_empty();
+    console.print_info(if ca.awaits_finish() {
+        "install the output of `peerage ca export` on all clients, then run `peerage ca rotate \
+         --finish`"
+    } else if is_known_to_former_member {
+        "a former member can still sign: run `peerage ca rotate`, and then --finish"
+    } else if finishes {
+        "remove the old root from all clients: until then they trust its key"
+    } else {
+        "`peerage ca export` prints the file that clients trust"
     });
     Ok(())
 }

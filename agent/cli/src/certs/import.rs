@@ -48,7 +48,9 @@ pub struct ImportArgs {
 struct DiscoveredCert {
     name: String,
     program: &'static str,
+    /// The path of the chain file.
     chain: String,
+    /// The path of the key file.
     key: String,
 }
 
@@ -61,7 +63,8 @@ pub(super) async fn run_import(
     let mut found = find_certs(&args.folder).map_err(|error| {
         ApiError::new(ErrorCode::BadRequest, format!("cannot read {folder}: {error}"))
     })?;
-    let fields = read_assignments("certs", args.fields, false, client, console).await?;
+    let are_secret = false;
+    let fields = read_assignments("certs", args.fields, are_secret, client, console).await?;
     match (found.as_mut_slice(), args.name) {
         ([], _) => {
             let message = format!("{folder} contains no certificate with its key");
@@ -147,7 +150,8 @@ impl DiscoveredCert {
             // error that names the file.
             let [chain, key] = [chain, key].map(|file| {
                 let path = folder.join(file);
-                path.symlink_metadata().ok().and(path.to_str()).map(str::to_owned)
+                path.symlink_metadata().ok()?;
+                path.to_str().map(str::to_owned)
             });
             Some(Self { name: cert_name_from_directory(name), program, chain: chain?, key: key? })
         })

@@ -76,8 +76,9 @@ pub(super) async fn run_plugin_command(
 ) -> CliResult {
     match command {
         PluginCommand::Add { name, kind, fields, unset } => {
+            let are_secret = false;
             let mut fields =
-                read_assignments(&format!("{SECTION}/{name}"), fields, false, client, console)
+                read_assignments(&format!("{SECTION}/{name}"), fields, are_secret, client, console)
                     .await?;
             let provider = DnsProvider::from_name(&kind);
             fields.insert("type".to_owned(), kind.into());
@@ -121,6 +122,7 @@ async fn complete_credentials(
     console: &mut Console,
 ) -> CliResult {
     if !fields.keys().any(|field| field == "data" || is_provider_variable(field)) {
+        // An existing plugin of this provider keeps its stored credentials.
         for plugin in client.call(&ListPlugins {}).await? {
             let api = plugin.fields.get("api").and_then(Value::as_str);
             if plugin.name == name && api.and_then(DnsProvider::from_name) == Some(provider) {

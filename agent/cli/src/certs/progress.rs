@@ -55,7 +55,8 @@ pub(super) async fn wait_for_order(
     {
         for instance in cert.instances.iter().filter(|instance| instance.state.is_under_way()) {
             let CertInstance { node, holder, step: Some(done), .. } = instance else { continue };
-            if printed.insert(node.clone(), *done) != Some(*done) {
+            let last_printed = printed.insert(node.clone(), *done);
+            if last_printed != Some(*done) {
                 let who = node.as_ref().or(holder.as_ref()).unwrap_or(&name);
                 console.print_info(format_args!("{who}: {}", step_description(*done)));
             }
@@ -98,6 +99,7 @@ async fn resolve_node_name(node: &str, client: &Client) -> String {
     member.map_or(node, |member| &member.name).to_owned()
 }
 
+/// Returns the state of node `on`'s own certificate if there is one, or else the overall state.
 fn state_and_reason<'c>(cert: &'c Cert, on: Option<&str>) -> (CertState, Option<&'c str>) {
     match cert.instances.iter().find(|instance| on.is_some() && instance.node.as_deref() == on) {
         Some(instance) => (instance.state, instance.why.as_deref()),

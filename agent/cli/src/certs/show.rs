@@ -110,7 +110,8 @@ fn instance_table(instance: &CertInstance, steps: &[Step]) -> Table {
 fn deployments_table(instances: &[CertInstance]) -> Table {
     let mut table = Table::new(&["NODE", "DEPLOYED", "SERIAL", "MESSAGE"]);
     for instance in instances {
-        let own_why = instance.node.as_ref().and(instance.why.as_deref());
+        let is_per_node = instance.node.is_some();
+        let own_why = if is_per_node { instance.why.as_deref() } else { None };
         for Deployment { node, done, serial, fault } in &instance.deployments {
             let done = if *done { "yes" } else { "no" };
             let why = fault.as_deref().or(own_why);

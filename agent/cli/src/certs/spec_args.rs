@@ -67,7 +67,8 @@ impl CertSpecArgs {
             implied.push(("names", domains.into()));
         }
         let path = format!("certs/{}", self.name);
-        let mut fields = read_assignments(&path, assignments, false, client, console).await?;
+        let are_secret = false;
+        let mut fields = read_assignments(&path, assignments, are_secret, client, console).await?;
         for (field, value) in implied {
             if fields.insert(field.to_owned(), value).is_some() {
                 let message = format!("the field {field:?} is set twice");

@@ -19,6 +19,10 @@ const START_HINT: &str = "start it with `systemctl start peerage` or `peerage ag
 const WRONG_PATH_HINT: &str = "name the agent's socket with --socket or PEERAGE_SOCKET; `peerage config show` shows the \
      configured path";
 
+/// Bits of a file mode.
+const GROUP_EXECUTE: u32 = 0o010;
+const GROUP_WRITE: u32 = 0o020;
+
 /// Why a client cannot connect to the agent.
 #[derive(Debug, PartialEq, Eq)]
 enum ConnectFailure {
@@ -83,14 +87,14 @@ pub(super) fn connect_error(socket: &Path, error: &io::Error) -> ApiError {
                 current_user(),
                 folder.display()
             ),
-            access_hint(&folder, 0o010),
+            access_hint(&folder, GROUP_EXECUTE),
         ),
         ConnectFailure::NotAllowed => (
             format!(
                 "you ({}) may not connect to the agent: no permission for the socket {path}",
                 current_user()
             ),
-            access_hint(socket, 0o020),
+            access_hint(socket, GROUP_WRITE),
         ),
         ConnectFailure::NotADirectory(found) => (
             format!("{path} cannot be a socket: {} is not a directory", found.display()),
@@ -187,7 +191,8 @@ fn lookup_name(file: &str, id: u32) -> Option<String> {
     text.lines().find_map(|line| {
         let mut fields = line.split(':');
         let name = fields.next()?;
-        (fields.nth(1)?.parse() == Ok(id)).then(|| name.to_owned())
+        let _password = fields.next()?;
+        (fields.next()?.parse() == Ok(id)).then(|| name.to_owned())
     })
 }
 

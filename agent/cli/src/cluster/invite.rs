@@ -117,11 +117,15 @@ pub(crate) async fn create_invitation(
     let qr = args.qr;
     let request = args.into_request(console);
     let invite = console.with_progress("querying the agent", client.call(&request)).await?;
-    invite.warnings.iter().for_each(|warning| console.warn(warning));
+    for warning in &invite.warnings {
+        console.warn(warning);
+    }
     let picture = qr.then(|| TerminalQr::encode(&invite.token));
     if console.wants_json() {
         console.print_json(&invite)?;
-        picture.transpose()?.iter().for_each(|picture| console.print_qr_code(picture));
+        if let Some(picture) = picture {
+            console.print_qr_code(&picture?);
+        }
         return Ok(());
     }
     console.print_line(&invite.token)?;

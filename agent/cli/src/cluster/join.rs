@@ -75,6 +75,7 @@ pub(crate) async fn join_cluster(
     }
     let request = Join { token, name: args.name, password, replace: args.replace };
     let joined = console.with_progress(&activity, client.call(&request)).await?;
+    // The node has joined, so a failure to print must not skip the steps below.
     let printed = print_joined(&joined, console);
     print_vm_warnings(&joined.vm_warnings, console);
     if args.replace {
@@ -114,8 +115,11 @@ fn print_checks(results: &JoinChecks, console: &mut Console) -> CliResult {
     } else {
         let mut table = Table::new(&["CHECK", "PASSES"]);
         for check in &results.checks {
-            let passes =
-                check.passes.map_or("not checked", |passes| if passes { "yes" } else { "no" });
+            let passes = match check.passes {
+                Some(true) => "yes",
+                Some(false) => "no",
+                None => "not checked",
+            };
             table.add_row([check.check.as_str(), passes]);
         }
         console.print_table(&table)?;
@@ -137,6 +141,7 @@ fn print_checks(results: &JoinChecks, console: &mut Console) -> CliResult {
 /// Reads the password for a token that does not include its secret.
 fn read_password(console: &mut Console) -> Result<String, CliError> {
     let mut password = console.prompt_secret("Password that `peerage invite` printed")?;
+    // Skip blank lines and comments in piped input.
     while !console.can_prompt() && password.as_deref().is_some_and(text::is_blank_or_comment) {
         password = console.read_line()?;
     }

@@ -26,6 +26,7 @@ pub(crate) async fn leave_cluster(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
+    // Only the prompts need the status. Without it, both prompts below are skipped.
     let status = match console.can_prompt() && !args.force {
         true => Some(client.call(&GetStatus {}).await?),
         false => None,
