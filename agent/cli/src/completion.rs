@@ -135,12 +135,14 @@ pub(super) fn network_completer() -> ArgValueCompleter {
 
 /// Completes `STORAGE/`, and then the wanted images on that storage.
 pub(super) fn image_completer(is_wanted: fn(&ImageName) -> bool) -> ArgValueCompleter {
-    complete_images(is_wanted, false)
+    let offers_catalog = false;
+    complete_images(is_wanted, offers_catalog)
 }
 
 /// Completes the disk images on storages, and the names of the catalog.
 pub(super) fn disk_image_completer() -> ArgValueCompleter {
-    complete_images(|name| !name.is_iso(), true)
+    let offers_catalog = true;
+    complete_images(|name| !name.is_iso(), offers_catalog)
 }
 
 /// Lists the storages, or their images once `typed` names a storage.
@@ -295,21 +297,22 @@ fn name_completer(
 fn fields_of_document() -> BTreeSet<(String, String)> {
     let words: Vec<String> =
         env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
-    let behind_settings = words.iter().skip_while(|word| *word != "settings").skip(2);
-    let Some(path) = behind_settings.clone().find(|word| !word.starts_with('-')) else {
+    // The path is the first word after `settings SUBCOMMAND` that is not an option.
+    let mut arguments = words.iter().skip_while(|word| *word != "settings").skip(2);
+    let Some(path) = arguments.find(|word| !word.starts_with('-')) else {
         return BTreeSet::new();
     };
     let document = query_agent(&GetDocument { path: path.clone(), ..GetDocument::default() });
     let fields = document.map(|document| document.fields).unwrap_or_default();
-    let of_type = fields.get("type").and_then(|name| name.as_str()).map(str::to_owned);
-    let typed = words.iter().find_map(|word| word.strip_prefix("type=").map(str::to_owned));
-    let of_type = typed.or(of_type);
+    let stored_type = fields.get("type").and_then(|name| name.as_str()).map(str::to_owned);
+    let type_argument = words.iter().find_map(|word| word.strip_prefix("type=").map(str::to_owned));
+    let document_type = type_argument.or(stored_type);
     let section =
         query_agent(&ListSections { section: path.clone() }).unwrap_or_default().into_iter().next();
     let Some(section) = section else {
         return fields.into_keys().map(|field| (field, String::new())).collect();
     };
-    let types = section.types.iter().filter(|kind| Some(&kind.name) == of_type.as_ref());
+    let types = section.types.iter().filter(|kind| Some(&kind.name) == document_type.as_ref());
     let schema_fields = types.flat_map(|kind| &kind.fields).chain(&section.fields);
     let mut schema_fields: BTreeSet<_> =
         schema_fields.map(|field| (field.name.clone(), field.about.clone())).collect();
@@ -319,6 +322,7 @@ fn fields_of_document() -> BTreeSet<(String, String)> {
     schema_fields
 }
 
+/// Returns the choices, given as (value, description), that start with the word being typed.
 fn matching_candidates(
     choices: impl Iterator<Item = (String, String)>,
     current: &OsStr,

@@ -111,7 +111,9 @@ pub(super) fn as_help_request(
     error: &clap::Error,
     arguments: &[OsString],
 ) -> Option<Vec<OsString>> {
-    unknown_command(error).filter(|word| *word == "help")?;
+    if unknown_command(error) != Some("help") {
+        return None;
+    }
     let mut arguments = arguments.to_vec();
     arguments.remove(arguments.iter().rposition(|argument| argument == "help")?);
     arguments.push("--help".into());
@@ -119,7 +121,7 @@ pub(super) fn as_help_request(
 }
 
 /// Replaces the error for an unknown top-level command, if it is known what the user wants, and adds
-/// a tip to the error for a verb after a command that has none.
+/// a tip to the error for a verb after a command that has none, or for a word of `qm` after `guest`.
 pub(super) fn point_to_command(mut error: clap::Error, root: &mut Command) -> clap::Error {
     if let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidArg)
         && READING_VERBS.contains(&word.as_str())
@@ -136,7 +138,10 @@ pub(super) fn point_to_command(mut error: clap::Error, root: &mut Command) -> cl
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     let is_top_level = usage == Some(root.render_usage().to_string());
-    let word = unknown_command(&error).filter(|_| is_top_level).unwrap_or_default();
+    if !is_top_level {
+        return error;
+    }
+    let Some(word) = unknown_command(&error) else { return error };
     match POINTERS.iter().find(|(words, _)| words.contains(&word)) {
         Some((_, pointer)) => root
             .error(ErrorKind::InvalidSubcommand, format!("{word:?} is not a command: {pointer}")),

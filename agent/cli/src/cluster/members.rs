@@ -390,9 +390,9 @@ fn print_removal_result(removed: &WithVmWarnings<Removed>, console: &mut Console
 async fn confirm_removal(node: &str, client: &Client, console: &mut Console) -> CliResult {
     let members = client.call(&ListMembers {}).await?;
     // Match case-insensitively, as the agent does.
-    let start = node.to_ascii_lowercase();
+    let id_prefix = node.to_ascii_lowercase();
     let found = members.iter().find(|member| {
-        let has_id = node.len() >= ID_MIN && member.id.starts_with(&start);
+        let has_id = node.len() >= ID_MIN && member.id.starts_with(&id_prefix);
         member.state != MemberState::Removed && (has_id || member.name.eq_ignore_ascii_case(node))
     });
     // The agent rejects an unknown name with a full explanation.

@@ -95,11 +95,11 @@ fn format_web_ui(web: &Web) -> String {
 /// Formats the offset of this node's clock from its peers' clocks, and the number of peers
 /// measured.
 fn format_clock_offset(clock: &ClockStatus) -> String {
-    let off = clock.ahead_ms;
+    let ahead_ms = clock.ahead_ms;
     let peers = format_count(clock.peers.into(), "other node");
-    let way = if off < 0 { "behind" } else { "ahead of" };
+    let way = if ahead_ms < 0 { "behind" } else { "ahead of" };
     let writes = if clock.refusing { ", no writes" } else { "" };
-    format!("{} {way} {peers}{writes}", HumanDuration::ms(off.unsigned_abs()))
+    format!("{} {way} {peers}{writes}", HumanDuration::ms(ahead_ms.unsigned_abs()))
 }
 
 /// Formats the member counts. The alive count is always shown, the others only if non-zero.

@@ -49,8 +49,9 @@ enum BackupRequest {
 
 impl BackupRequest {
     fn read(args: &BackupArgs, console: &mut Console) -> Result<Self, CliError> {
-        let asks = console.can_prompt() && !args.no_secrets && !args.with_identity;
-        if !args.passphrase_stdin && !asks {
+        let prompts_for_passphrase =
+            console.can_prompt() && !args.no_secrets && !args.with_identity;
+        if !args.passphrase_stdin && !prompts_for_passphrase {
             return Ok(Self::Plain(MakeBackup { with_identity: args.with_identity }));
         }
         if !args.passphrase_stdin {
@@ -79,12 +80,17 @@ impl BackupRequest {
         let Self::Encrypted(request) = self else {
             let contents = inspect(backup).map_err(verification_error)?;
             // The node's own keys decrypt the secrets.
-            if !contents.identity && warn_of_missing_secrets(backup, client, console)? {
+            if contents.identity {
+                return Ok(contents);
+            }
+            let lacks_secrets = warn_of_missing_secrets(backup, client, console)?;
+            if lacks_secrets {
                 console.warn("to include the secrets, give a passphrase with --passphrase-stdin");
             }
             return Ok(contents);
         };
-        let plain = BackupInput::decrypt(backup, "it".to_owned(), &request.passphrase);
+        let name_in_errors = "it".to_owned();
+        let plain = BackupInput::decrypt(backup, name_in_errors, &request.passphrase);
         let plain = plain.map_err(verification_error)?;
         let contents = inspect(plain.path()).map_err(verification_error)?;
         warn_of_missing_secrets(plain.path(), client, console)?;

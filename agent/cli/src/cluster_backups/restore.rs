@@ -108,16 +108,16 @@ async fn upload_and_restore(
     let journal_path = if file.is_dir() { file.join("journal") } else { file.to_owned() };
     let from = File::open(journal_path).map_err(read_error)?;
 
-    let mut at = 0;
+    let mut offset = 0;
     let mut part = read_part(&from).map_err(read_error)?;
     loop {
-        let after = read_part(&from).map_err(read_error)?;
+        let next_part = read_part(&from).map_err(read_error)?;
         let text = BASE64.encode(&part);
-        if after.is_empty() {
-            return client.call(&Restore { part: text, at, name }).await;
+        if next_part.is_empty() {
+            return client.call(&Restore { part: text, at: offset, name }).await;
         }
-        at = client.call(&SendBackup { at, part: text }).await?.bytes;
-        part = after;
+        offset = client.call(&SendBackup { at: offset, part: text }).await?.bytes;
+        part = next_part;
     }
 }
 

@@ -236,7 +236,7 @@ async fn follow(
         Ok((Ok(result), summary)) => {
             GuestReport { result, ..GuestReport::new(guest, Status::Ok, summary) }
         }
-        Ok((Err(error), _)) => GuestReport::from_error(guest, Status::Failed, error),
+        Ok((Err(job_error), _summary)) => GuestReport::from_error(guest, Status::Failed, job_error),
         Err(error) => {
             let hint = format!("the result is unknown; see `peerage task follow {task}`");
             GuestReport::from_error(guest, Status::Unknown, error.hint(hint))

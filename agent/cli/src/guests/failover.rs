@@ -169,10 +169,9 @@ fn print_vms(status: &FailoverStatus, console: &mut Console) -> CliResult {
             &candidates,
             &preferred,
         ]);
-        let is_expected = status.disarmed.is_some() && vm.lease == LeaseState::Disarmed;
-        if (!is_expected || vm.problem.is_some())
-            && let Some(why) = vm.obstacle()
-        {
+        let is_disarmed_on_purpose = status.disarmed.is_some() && vm.lease == LeaseState::Disarmed;
+        let needs_remark = !is_disarmed_on_purpose || vm.problem.is_some();
+        if needs_remark && let Some(why) = vm.obstacle() {
             remarks.push(format!("{name}: {why}"));
         }
         for obstacle in &vm.obstacles {

@@ -61,14 +61,14 @@ pub(crate) async fn list_guests(
     }
     let options =
         [("node", args.on), ("engine", args.engine), ("state", args.state), ("pool", args.pool)];
-    let options = options.into_iter().filter_map(|(key, value)| Some(format!("{key}:{}", value?)));
-    let target = args.target.into_iter().chain(options).collect::<Vec<_>>().join(" ");
+    let terms = options.into_iter().filter_map(|(key, value)| Some(format!("{key}:{}", value?)));
+    let target = args.target.into_iter().chain(terms).collect::<Vec<_>>().join(" ");
 
     let request = GetTree { target: target.clone(), bare: false };
     let fetch = async || tokio::try_join!(client.call(&request), PoolNames::fetch(client));
     let (mut tree, mut pools) = console.with_progress("querying the nodes", fetch()).await?;
-    let watch = WatchGuests { target, ..WatchGuests::default() };
-    let mut changes = if args.watch { Some(client.follow(&watch).await?) } else { None };
+    let watch_request = WatchGuests { target, ..WatchGuests::default() };
+    let mut changes = if args.watch { Some(client.follow(&watch_request).await?) } else { None };
 
     let redraws_periodically = console.stdout_is_terminal() && !console.wants_json();
     let redraw_interval = if redraws_periodically { REFRESH } else { Duration::MAX };
@@ -104,7 +104,8 @@ pub(crate) async fn list_guests(
             // The stream has ended or failed, as when the agent restarts.
             Ok(_) => {
                 *stream =
-                    retry_while_unavailable(async || client.follow(&watch).await, console).await?
+                    retry_while_unavailable(async || client.follow(&watch_request).await, console)
+                        .await?
             }
             Err(_elapsed) => {}
         }

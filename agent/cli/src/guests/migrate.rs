@@ -177,7 +177,8 @@ async fn migrate_selection(
             None => describe_dry_run(&accepted).map(Submission::Checked),
         }
     };
-    batch.run(JobCost::Heavy, args.detach && !args.dry_run, submit, client, console).await
+    let detach = args.detach && !args.dry_run;
+    batch.run(JobCost::Heavy, detach, submit, client, console).await
 }
 
 /// Returns the ID of the node with this name, or else of the only one whose ID starts so.

@@ -255,14 +255,16 @@ async fn select_members<'p>(
 
 fn find_member<'p>(pool: &'p Pool, text: &str) -> Result<&'p PoolGuest, ApiError> {
     let has_node = !is_bare_name(text);
+    // The node `*` is a placeholder, which matching ignores.
     let full_name = if has_node { text.to_owned() } else { format!("*/{text}") };
     let wanted: GuestName = full_name.parse()?;
     let matches = pool.guests.iter().filter(|guest| {
-        let is_on_node =
-            guest.node.eq_ignore_ascii_case(&wanted.node) || guest.node_id == wanted.node;
-        (is_on_node || !has_node)
-            && wanted.engine.is_none_or(|engine| engine == guest.engine)
-            && (guest.label() == wanted.name || guest.key == wanted.name)
+        let node_matches = !has_node
+            || guest.node.eq_ignore_ascii_case(&wanted.node)
+            || guest.node_id == wanted.node;
+        let engine_matches = wanted.engine.is_none_or(|engine| engine == guest.engine);
+        let name_matches = guest.label() == wanted.name || guest.key == wanted.name;
+        node_matches && engine_matches && name_matches
     });
 
     let name = &pool.name;

@@ -140,7 +140,8 @@ pub(super) async fn run_snapshot_command(
                 let description = description.clone().unwrap_or_default();
                 AddSnapshot { node, engine, key, snapshot: name.clone(), memory, description }
             };
-            selection.run(request_for, |_| None, client, console).await
+            let no_loss = |_: &str| None;
+            selection.run(request_for, no_loss, client, console).await
         }
         SnapshotCommand::Rollback(selection) => roll_back(selection, client, console).await,
         SnapshotCommand::Remove(mut selection) => {

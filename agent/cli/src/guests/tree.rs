@@ -34,19 +34,21 @@ pub(crate) async fn print_tree(
         }
         Err(_) => "Data Center".to_owned(),
     };
-    let guests = branches.iter().map(|branch| branch.guests.len() as u64).sum();
+    let guest_count = branches.iter().map(|branch| branch.guests.len() as u64).sum();
     console.print_line(&format!(
         "{}: {}, {}",
         to_single_line(&name),
         format_count(branches.len() as u64, "node"),
-        format_count(guests, "guest")
+        format_count(guest_count, "guest")
     ))?;
 
-    // A node that is itself a listed guest is drawn child_prefix that guest.
+    // A node that is itself a listed guest is drawn below that guest.
     let mut roots = Vec::from_iter(&branches);
     roots.retain(|branch| {
         let mut guests = branches.iter().flat_map(|other| &other.guests);
-        branch.host.is_none() || !guests.any(|guest| guest.member.as_ref() == Some(&branch.name))
+        let is_nested = branch.host.is_some()
+            && guests.any(|guest| guest.member.as_ref() == Some(&branch.name));
+        !is_nested
     });
     let mut printer = TreePrinter { branches: &branches, table: Table::new(&[]) };
     for (index, branch) in roots.iter().enumerate() {
@@ -84,7 +86,8 @@ impl TreePrinter<'_> {
         if let Some(nested_node) =
             self.branches.iter().find(|branch| Some(&branch.name) == guest.member.as_ref())
         {
-            self.add_node(nested_node, &child_prefix, true);
+            let is_only_child = true;
+            self.add_node(nested_node, &child_prefix, is_only_child);
         }
     }
 

@@ -99,7 +99,8 @@ fn choose(
     let mut silent_nodes = Vec::new();
     for branch in tree {
         let has_match = matches.iter().any(|guest| guest.node_id == branch.id);
-        if !has_match && (!is_current(branch) || branch.engines.iter().any(may_hide_guests)) {
+        let may_be_incomplete = !is_current(branch) || branch.engines.iter().any(may_hide_guests);
+        if !has_match && may_be_incomplete {
             silent_nodes.push(branch.name.clone());
         }
     }
@@ -135,6 +136,7 @@ fn choose(
     }
 }
 
+/// Returns whether the node's list of guests is up to date. Only an outdated list has an age.
 fn is_current(branch: &Branch) -> bool {
     branch.known && branch.age_s.is_none()
 }
@@ -142,7 +144,7 @@ fn is_current(branch: &Branch) -> bool {
 fn may_hide_guests(status: &EngineStatus) -> bool {
     match status.health {
         Health::Hung | Health::Failed => true,
-        Health::Denied => status.running > Some(0),
+        Health::Denied => status.running.is_some_and(|count| count > 0),
         Health::Ok | Health::Slow | Health::Absent => false,
     }
 }

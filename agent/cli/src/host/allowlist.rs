@@ -334,6 +334,7 @@ fn preview_and_confirm(
     };
     let asks = !yes && console.can_prompt();
     if names.iter().any(|name| !WITHOUT_DOCUMENTS.contains(&name.as_str())) {
+        // With `--json`, only a warning is shown, and the user must see this before the question.
         if asks && console.wants_json() {
             console.warn(preview)
         } else {
@@ -433,7 +434,10 @@ pub(crate) async fn newly_effective_documents(
     let mut paths = Vec::new();
     let node = (status.node.name.as_str(), status.node.id.as_str());
     for (old, new) in before.iter().zip(after) {
-        let Some(section) = new.section.filter(|_| old != new) else { continue };
+        if old == new {
+            continue;
+        }
+        let Some(section) = new.section else { continue };
         let request = ListDocuments { prefix: section.to_owned(), ..ListDocuments::default() };
         let documents = client.call(&request).await?;
         let marks = StoredOnly::fetch(section, client).await;
@@ -441,8 +445,11 @@ pub(crate) async fn newly_effective_documents(
             let of_type = document_type(&document.fields);
             let is_new_type = of_type
                 .is_some_and(|name| has_name(&new.types, name) && !has_name(&old.types, name));
-            if document.path.split('/').next() == Some(section)
-                && (new.types.is_empty() || is_new_type)
+            let is_in_section = document.path.split('/').next() == Some(section);
+            // Only the entry for storage has types.
+            let is_newly_allowed = new.types.is_empty() || is_new_type;
+            if is_in_section
+                && is_newly_allowed
                 && is_meant_for_node(document, &documents, &marks, node)
             {
                 paths.push(document.path.clone());

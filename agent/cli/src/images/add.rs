@@ -85,6 +85,7 @@ pub(super) async fn add_image(
         return Err(error.hint("choose a name with --name").into());
     };
 
+    // The name under which a checksum file lists the image.
     let listed_name = file.name().unwrap_or_else(|| name.clone());
     let checksum = match checksum_text {
         // The text of a checksum file is too long for the address of an upload.
@@ -101,7 +102,7 @@ pub(super) async fn add_image(
         name,
         size: file.size,
         sha256,
-        file_name: checksum.as_ref().map(|_| listed_name),
+        file_name: checksum.is_some().then_some(listed_name),
         checksum,
         replace: replace.then_some(true),
     };
@@ -112,6 +113,7 @@ pub(super) async fn add_image(
 /// Returns a checksum or an address as it is, and the text of a file with a final newline.
 fn read_checksum_argument(argument: String) -> Result<String, ApiError> {
     let path = Path::new(&argument);
+    // A checksum starts with `HEX` or `ALGORITHM:HEX`.
     let first_word = argument.split([' ', '\n']).next().unwrap_or_default();
     let digits = first_word.rsplit(':').next().unwrap_or_default();
     let is_hex = digits.bytes().all(|byte| byte.is_ascii_hexdigit());

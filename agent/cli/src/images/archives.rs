@@ -62,6 +62,7 @@ struct StoredArchive {
 
 /// Parses `STORAGE/NAME`, or a volume ID of Proxmox VE such as `STORAGE:backup/NAME`.
 pub(crate) fn parse_stored_archive(text: &str) -> Result<(StorageId, ArchiveName), ArgumentError> {
+    // A path such as `./NAME` or `/DIRECTORY/NAME` names no storage.
     let parts = text.split_once('/').filter(|_| text.starts_with(char::is_alphanumeric));
     let (storage, name) =
         parts.ok_or(ArgumentError::Syntax("write STORAGE/NAME, as in `peerage archive list`"))?;

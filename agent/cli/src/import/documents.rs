@@ -171,10 +171,16 @@ impl<'a> DocumentWriter<'a> {
         if self.is_imported(&path) {
             self.history.insert(&path);
         }
-        outcome.or_else(|error| report.reject(&path, error).map(|()| false))
+        match outcome {
+            Ok(has_added) => Ok(has_added),
+            Err(error) => {
+                report.reject(&path, error)?;
+                Ok(false)
+            }
+        }
     }
 
-    /// Sets the fields that the document lacks.
+    /// Sets the fields that the document lacks. Returns whether it added any.
     async fn merge(&mut self, draft: Draft, report: &mut Report) -> Result<bool, ApiError> {
         let mut has_added = false;
         for (field, value) in &draft.fields {
@@ -195,7 +201,8 @@ impl<'a> DocumentWriter<'a> {
                 continue;
             }
             // A field that has a value is only compared.
-            match self.apply(&draft.path, &fields, is_set || report.is_dry_run()).await {
+            let dry_run = is_set || report.is_dry_run();
+            match self.apply(&draft.path, &fields, dry_run).await {
                 Err(error) => report.reject(&item, error)?,
                 Ok(applied) if applied.changed == 0 => {
                     report.record(Outcome::Unchanged, &item, "");
@@ -212,6 +219,7 @@ impl<'a> DocumentWriter<'a> {
         Ok(has_added)
     }
 
+    /// Adds the document, or only compares it if it exists. Returns whether it was added.
     async fn create(
         &mut self,
         mut draft: Draft,
@@ -229,7 +237,8 @@ impl<'a> DocumentWriter<'a> {
             let fields = draft.fields;
             self.unwritten.push(Document { path, fields, ..Document::default() });
         } else {
-            self.apply(&path, &draft.fields, false).await?;
+            let dry_run = false;
+            self.apply(&path, &draft.fields, dry_run).await?;
         }
         let reason = draft.disabled_because.map(|reason| format!("disabled: {reason}"));
         let renamed = draft.former_path.map(|former| format!("renamed from {former}"));
@@ -251,6 +260,7 @@ impl<'a> DocumentWriter<'a> {
         draft.fields.remove("disable");
         let compared = async {
             self.retain_valid(&mut draft, schema, report).await?;
+            // `retain_valid` may have disabled the draft.
             draft.fields.remove("disable");
             self.validate(&draft).await
         };
@@ -290,9 +300,9 @@ impl<'a> DocumentWriter<'a> {
         }
         let (essential, optional): (Fields, Fields) =
             std::mem::take(&mut draft.fields).into_iter().partition(|(name, value)| {
-                ESSENTIAL_FIELDS.contains(&name.as_str())
-                    || (name == "disable" && value.is_boolean())
-                    || schema.iter().any(|field| field.required && field.name == *name)
+                let is_valid_disable = name == "disable" && value.is_boolean();
+                let is_required = schema.iter().any(|field| field.required && field.name == *name);
+                ESSENTIAL_FIELDS.contains(&name.as_str()) || is_valid_disable || is_required
             });
         draft.fields = essential;
         self.validate(draft).await?;
@@ -330,7 +340,7 @@ impl<'a> DocumentWriter<'a> {
         for index in 0..item_count(&items) {
             kept.push(index);
             trial.insert(field.to_owned(), select_items(&items, &kept));
-            if let Err(error) = self.apply(path, &trial, true).await {
+            if let Err(error) = self.dry_run(path, &trial).await {
                 kept.pop();
                 rejected.push(error);
             }
@@ -347,11 +357,16 @@ impl<'a> DocumentWriter<'a> {
 
     /// Has the agent check a draft in a dry run.
     async fn validate(&self, draft: &Draft) -> Result<Applied, ApiError> {
-        self.apply(&draft.path, &draft.fields, true).await
+        self.dry_run(&draft.path, &draft.fields).await
+    }
+
+    async fn dry_run(&self, path: &str, fields: &Fields) -> Result<Applied, ApiError> {
+        let dry_run = true;
+        self.apply(path, fields, dry_run).await
     }
 
     async fn is_rejected(&self, path: &str, fields: &Fields) -> bool {
-        self.apply(path, fields, true).await.is_err_and(|error| error.code == ErrorCode::BadRequest)
+        self.dry_run(path, fields).await.is_err_and(|error| error.code == ErrorCode::BadRequest)
     }
 
     /// Removes the nodes that are not members and the documents that were not imported. Returns
@@ -361,7 +376,7 @@ impl<'a> DocumentWriter<'a> {
         let references = if is_storage { &[][..] } else { &REFERENCE_FIELDS[..] };
         for field in references.iter().chain(&["nodes"]) {
             let item = draft.item(field);
-            let is_left = match draft.fields.get_mut(*field) {
+            let is_resolvable = match draft.fields.get_mut(*field) {
                 None => true,
                 Some(Value::Array(names)) => {
                     names.retain(|name| {
@@ -371,7 +386,7 @@ impl<'a> DocumentWriter<'a> {
                 }
                 Some(name) => self.check_reference(&draft.path, field, name, &item, report),
             };
-            if !is_left {
+            if !is_resolvable {
                 let reason = format!("none of the values of its field {field} could be imported");
                 report.skip(&draft.path, &reason);
                 return false;
@@ -428,7 +443,11 @@ fn normalize_id(id: &str) -> String {
 }
 
 fn item_count(value: &Value) -> usize {
-    value.as_array().map(Vec::len).or(value.as_object().map(|group| group.len())).unwrap_or(0)
+    match value {
+        Value::Array(list) => list.len(),
+        Value::Object(group) => group.len(),
+        _ => 0,
+    }
 }
 
 /// Returns a list or group with only the items at these positions.

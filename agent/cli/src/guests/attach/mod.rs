@@ -28,6 +28,9 @@ use crate::{CliResult, Client, Console};
 /// The exit code if a command's own is unknown, as in ssh. Our usual codes could be the command's.
 const EXIT_UNKNOWN: i32 = 255;
 
+/// As in a shell, the exit code after a signal is this plus the number of the signal.
+const EXIT_SIGNAL_BASE: i32 = 128;
+
 /// The pause before a console follows its VM, so that two nodes that name each other cause no busy loop.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
@@ -130,6 +133,7 @@ pub(crate) async fn open_node_shell(
     let has_command = !args.command.is_empty();
     let request = ConsoleRequest { command: args.command, ..ConsoleRequest::default() };
     match attach(&operation, &operation.node, request, args.streams, client, console).await {
+        // Only the exit code of a command can be confused with our usual codes.
         Err(error) if !has_command => Err(error.into()),
         end => exit_after(end, console),
     }
@@ -187,19 +191,19 @@ async fn attach(
 
     let mut operation = operation.clone();
     let mut input = Input::default();
-    let mut has_connected = false;
+    let mut has_greeted = false;
     loop {
         // The operation names its node, so `--node` has nothing to add.
         let socket = client.clone().through(None).open_duplex(&operation).await?;
         let opening = session::open(&socket, request.clone());
         let new_node = console.with_progress(&format!("connecting to {name}"), opening).await?;
         if new_node.is_none() && is_raw && !has_command {
-            if has_connected {
+            if has_greeted {
                 console.print_info("the VM has migrated, and the console has followed it");
             } else {
                 console.print_info(greeting(name, args.escape.escape, options));
             }
-            has_connected = true;
+            has_greeted = true;
         }
 
         let end = match new_node {
@@ -213,7 +217,7 @@ async fn attach(
                 continue;
             }
             SessionEnd::Exit(Some(code)) => return Ok(code.into()),
-            SessionEnd::Signal(number) => return Ok(128 + number),
+            SessionEnd::Signal(number) => return Ok(EXIT_SIGNAL_BASE + number),
             SessionEnd::Exit(None) => {
                 "the console was closed: the VM has stopped, or another session has taken it over"
             }

@@ -117,7 +117,7 @@ pub(super) async fn run(
         biased;
         number = fatal_signal, if options.is_raw => Ok(SessionEnd::Signal(number)),
         never = send_resizes => never,
-        error = send_input => error,
+        stdin_failure = send_input => stdin_failure,
         Ok(()) = escape_pressed, if can_escape => Ok(SessionEnd::Escape),
         end = receive_output(socket, &endpoint) => end,
         () = terminal::stdout_closed(), if options.is_serial => Ok(SessionEnd::Signal(Signal::PIPE.as_raw())),
@@ -143,6 +143,7 @@ async fn receive_output(
     endpoint: &Endpoint<'_>,
 ) -> Result<SessionEnd, ApiError> {
     let (queue, write_result) = terminal::write_output();
+    // The outcome of the console is wrapped in `Ok`, so that only a failed write ends the join early.
     let receiving = async {
         let end = loop {
             match endpoint.next_control().await {

@@ -35,9 +35,12 @@ const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Returns the size of the terminal, or the usual one if it is unknown.
 pub(super) fn size() -> TerminalSize {
-    let size = tcgetwinsize(io::stdin()).or_else(|_| tcgetwinsize(io::stdout())).ok();
-    let size = size.filter(|size| size.ws_col > 0 && size.ws_row > 0);
-    size.map(|size| TerminalSize { columns: size.ws_col, rows: size.ws_row }).unwrap_or_default()
+    match tcgetwinsize(io::stdin()).or_else(|_| tcgetwinsize(io::stdout())) {
+        Ok(size) if size.ws_col > 0 && size.ws_row > 0 => {
+            TerminalSize { columns: size.ws_col, rows: size.ws_row }
+        }
+        _ => TerminalSize::default(),
+    }
 }
 
 /// Keeps the terminal in raw mode until it is dropped.
@@ -138,7 +141,8 @@ pub(super) async fn stdout_closed() {
 
 fn write_all(stream: impl AsFd, mut data: &[u8]) -> io::Result<()> {
     while !data.is_empty() {
-        data = &data[retry(|| rustix::io::write(&stream, data))?..];
+        let written = retry(|| rustix::io::write(&stream, data))?;
+        data = &data[written..];
     }
     Ok(())
 }

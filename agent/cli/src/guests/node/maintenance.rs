@@ -40,8 +40,9 @@ pub(super) async fn drain_node(
 }
 
 fn describe_drain(request: &DrainNode, plan: &DrainReport) -> String {
-    let steps = plan.steps.iter().filter(|step| step.outcome == StepOutcome::Planned).count();
-    let stops = format_count(steps.saturating_sub(plan.migrated.len()) as u64, "guest");
+    let planned_steps =
+        plan.steps.iter().filter(|step| step.outcome == StepOutcome::Planned).count();
+    let stops = format_count(planned_steps.saturating_sub(plan.migrated.len()) as u64, "guest");
     if !request.migrate {
         return format!("stop {stops} of {}", plan.node);
     }
@@ -87,7 +88,8 @@ fn steps_table(report: &DrainReport) -> Table {
     table
 }
 
-/// Prints the steps of a drain or a resume. Fails if it is incomplete, unless it is only a plan.
+/// Prints the steps of a drain or a resume. Fails if it is incomplete, unless it is only a plan,
+/// as after a dry run or with `--detach`.
 fn print_report(report: &DrainReport, is_plan: bool, console: &mut Console) -> CliResult {
     if console.wants_json() {
         console.print_json(report)?

@@ -131,6 +131,7 @@ async fn list_unmanaged(node: &str, client: &Client) -> Result<Vec<(String, VmId
     for guest in guests.into_iter().filter(|guest| guest.engine == Engine::Libvirt) {
         let Ok(uuid) = guest.key.parse::<VmId>() else { continue };
         match client.call(&GetVm { node: guest.node_id, uuid: uuid.clone() }).await {
+            // peerage already manages the VM.
             Ok(_) => {}
             // If it is refused for another reason, so is the adoption.
             Err(error) if error.code == ErrorCode::Refused => unmanaged.push((guest.name, uuid)),

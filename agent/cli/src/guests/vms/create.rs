@@ -223,6 +223,7 @@ pub(super) async fn clone_vm(args: CloneArgs, client: &Client, console: &mut Con
     args.job.follow_until_ready(VmAction::Create, &accepted, args.ready, key, client, console).await
 }
 
+/// Returns the first public SSH key. Each item of `ssh_keys` is a file with one key on each line.
 fn first_key(options: &CloudInitOptions) -> Option<&str> {
     options.ssh_keys.first()?.lines().next()
 }

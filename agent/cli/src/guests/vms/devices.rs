@@ -101,6 +101,7 @@ pub(super) fn parse_cd_change(text: &str) -> Result<CdChange, DeviceError> {
     let mut to = CdOptions::default();
     match rest.strip_prefix('=') {
         Some(options) => to = parse_cd(options)?,
+        // `rest` starts with a comma, so its first part is empty.
         None => set_fields(&mut to, CD_FIELDS.iter().collect(), rest.split(',').skip(1))?,
     }
     Ok(CdChange { cd: drive.to_owned(), to })

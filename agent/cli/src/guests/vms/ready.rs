@@ -128,11 +128,11 @@ impl ReadyArgs {
         client: &Client,
         console: &mut Console,
     ) -> Result<Login, ApiError> {
-        let default = vm.uuid.capabilities().boot_timeout;
+        let default_timeout = vm.uuid.capabilities().boot_timeout;
         let wait = Wait {
             vm,
             guest: format!("{}/{}", vm.node, vm.name),
-            timeout: self.wait_timeout.map_or(default, Span::duration),
+            timeout: self.wait_timeout.map_or(default_timeout, Span::duration),
         };
 
         let first_address =
@@ -173,7 +173,7 @@ impl Wait<'_> {
         let request =
             GetVmSsh { node: self.vm.node.to_owned(), uuid: self.vm.uuid.clone(), check: true };
         let guest = &self.guest;
-        let mut running_at = Instant::now();
+        let mut last_seen_running = Instant::now();
         loop {
             // The error that is returned if this attempt is the last one.
             let (error, is_final) = match fetch_ssh(&request, client).await {
@@ -189,10 +189,10 @@ impl Wait<'_> {
                     let message = format!("{guest} stopped before SSH answered");
                     let hint = format!("`peerage guest show {guest}` lists its events");
                     let error = ApiError::new(ErrorCode::Failed, message).hint(hint);
-                    (error, running_at.elapsed() >= LISTING_GRACE)
+                    (error, last_seen_running.elapsed() >= LISTING_GRACE)
                 }
                 Ok(ssh) => {
-                    running_at = Instant::now();
+                    last_seen_running = Instant::now();
                     match find(&ssh).await {
                         Some(found) => return Ok((ssh, found)),
                         None => (self.timeout_error(&ssh), false),
@@ -200,7 +200,8 @@ impl Wait<'_> {
                 }
                 Err(mut error) => {
                     // The VM boots on while an agent restarts.
-                    let is_final = !is_transient(&error) && running_at.elapsed() >= LISTING_GRACE;
+                    let is_final =
+                        !is_transient(&error) && last_seen_running.elapsed() >= LISTING_GRACE;
                     error.message =
                         format!("{guest} was started, but cannot be observed: {}", error.message);
                     (error, is_final)
@@ -287,6 +288,7 @@ fn is_transient(error: &ApiError) -> bool {
 /// Returns an address at which SSH answers, preferably one that this host reaches by itself.
 async fn find_route(ssh: &VmSsh) -> Option<(IpAddr, SshRoute)> {
     for entry in &ssh.addresses {
+        // `answers` is the result of the test by the VM's node.
         let is_worth_trying = match entry.answers {
             // Whatever answers this host at that address is not the VM.
             Some(false) => false,

@@ -124,7 +124,8 @@ fn find_listed<'l>(
     Ok(first)
 }
 
-/// Puts the owner before a name, if exactly one listed VM has that name.
+/// Puts the owner before a name, if exactly one listed VM has that name. A list with problems may
+/// be incomplete, so the name then stays as it is.
 fn with_only_owner(list: &RecoverableVms, name: String) -> String {
     let mut matches = list.vms.iter().filter(|vm| vm.name == name || vm.uuid.as_str() == name);
     match (matches.next(), matches.next()) {

@@ -46,7 +46,10 @@ pub(super) struct CapabilityPlan {
 impl CapabilityPlan {
     pub(super) async fn new(args: &SetupArgs, client: &Client) -> Result<Self, ApiError> {
         let mut names = CAPABILITY_NAMES.to_vec();
-        names.retain(|name| !args.no_capabilities && !args.without.iter().any(|left| left == name));
+        if args.no_capabilities {
+            names.clear();
+        }
+        names.retain(|name| !args.without.iter().any(|excluded| excluded == name));
         names.retain(|name| *name != "containers" || args.containers);
 
         let mut editor = open_allowlist(None, client)?;

@@ -119,7 +119,9 @@ pub(crate) async fn run_setup(
     let network_outcome = network.apply(&args, client, console);
     if is_registering {
         request.dry_run = false;
-        request.nat = request.nat.filter(|_| network_outcome.is_ok());
+        if network_outcome.is_err() {
+            request.nat = None;
+        }
         registration = Some(client.call(&request).await?);
     }
     network_outcome?;

@@ -59,7 +59,7 @@ impl NetworkPlan {
         if args.nat {
             return Ok(Self::Nat("VMs are not put on the LAN, because of --nat".to_owned()));
         }
-        // A bridge needs no agent.
+        // An error counts as no earlier NAT network, because a bridge needs no agent.
         let earlier = client.call(&RegisterHost { dry_run: true, ..RegisterHost::default() }).await;
         let had_nat = earlier.is_ok_and(|registration| registration.had_nat);
 
@@ -72,8 +72,10 @@ impl NetworkPlan {
             Finding::Unsuitable(obstacle) => {
                 let reason = format!("VMs cannot be put on the LAN: {obstacle}");
                 // An unplugged cable must not decide which network the host's VMs get.
-                let may_pass = matches!(obstacle, Obstacle::NoAnswer { .. } | Obstacle::NoUplink);
-                if args.bridge.is_none() && (had_nat || !may_pass) {
+                let may_be_temporary =
+                    matches!(obstacle, Obstacle::NoAnswer { .. } | Obstacle::NoUplink);
+                let nat_is_acceptable = had_nat || !may_be_temporary;
+                if args.bridge.is_none() && nat_is_acceptable {
                     return Ok(Self::Nat(reason));
                 }
                 let hint = "`peerage guide bridge` lists what to do, and `peerage setup --nat` gives \
@@ -98,7 +100,8 @@ impl NetworkPlan {
         })))
     }
 
-    /// Returns the field `nat` of the registration.
+    /// Returns the field `nat` of the registration: true to use NAT, false to replace it with a
+    /// bridge, and `None` to leave it as it is.
     pub(super) fn nat_choice(&self) -> Option<bool> {
         match self {
             Self::Nat(_) => Some(true),

@@ -105,6 +105,7 @@ pub(super) async fn wait_for_containers(
     Ok(())
 }
 
+/// Repeats `observe` until it succeeds. `guests` is "VMs" or "containers", for the error message.
 async fn poll(
     guests: &str,
     observe: impl AsyncFn() -> Result<(), Obstacle>,

@@ -73,17 +73,17 @@ pub(crate) async fn restore_vm(
     console: &mut Console,
 ) -> CliResult {
     let Destination { mut node, name } = parse_destination(args.name.as_deref(), args.on)?;
-    let mut to = None;
+    let mut disk_recipient = None;
     if let Some(vm) = &args.to {
         let (vm_node, uuid) = select_vm(vm, client).await?;
         node = Some(vm_node);
-        to = Some(uuid);
+        disk_recipient = Some(uuid);
     }
     let changes_vm = args.in_place || args.disk.is_some();
 
     // A restore into the original runs on the node that has that VM now.
     let mut selector = args.backup.clone();
-    if changes_vm && to.is_none() {
+    if changes_vm && disk_recipient.is_none() {
         match find_original(&args.backup, node.as_deref(), client, console).await? {
             Some((vm, selector_with_uuid)) => {
                 node = Some(vm.node_id);
@@ -98,7 +98,7 @@ pub(crate) async fn restore_vm(
     }
     let (node, selected) =
         select_backup(&selector, Nodes::All(node), Choice::Newest, client, console).await?;
-    let to = to.unwrap_or_else(|| selected.id.uuid.clone());
+    let to = disk_recipient.unwrap_or_else(|| selected.id.uuid.clone());
     let disk = args.disk.map(|name| DiskRestore { name, to, bus: args.bus });
 
     warn_if_in_future(&selected, console);

@@ -154,12 +154,14 @@ pub(super) async fn find_existing_vm(
 }
 
 /// Keeps other nodes from making a name ambiguous that the first node knows. They can only add a
-/// newer backup of the same VM.
+/// newer backup of the same VM. `stored_on` is set only for the backups of other nodes.
 fn prefer_first_node(matches: &mut Vec<VmBackup>, choice: Choice) {
     let Some(local) = matches.iter().find(|backup| backup.stored_on.is_none()) else { return };
     let uuid = local.id.uuid.clone();
     matches.retain(|backup| {
-        backup.stored_on.is_none() || (choice == Choice::Newest && backup.id.uuid == uuid)
+        let is_on_first_node = backup.stored_on.is_none();
+        let may_be_newer = choice == Choice::Newest && backup.id.uuid == uuid;
+        is_on_first_node || may_be_newer
     });
 }
 

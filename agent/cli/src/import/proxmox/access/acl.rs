@@ -75,12 +75,18 @@ impl Acl {
             return ALL;
         }
         let paths = self.pools_of(path).map(String::as_str).chain([path]);
-        let mut privileges = paths.map(|path| self.inherited_privileges(user, path));
-        privileges.try_fold(0, |all, more| Some(all | more?)).unwrap_or(0)
+        let mut privileges = 0;
+        for source in paths {
+            // NoAccess on the path or on one of its pools cancels everything.
+            let Some(inherited) = self.inherited_privileges(user, source) else { return 0 };
+            privileges |= inherited;
+        }
+        privileges
     }
 
     /// Returns the privileges on `path` without those from pools, or `None` for NoAccess.
     fn inherited_privileges(&self, user: &Principal, path: &str) -> Option<Privileges> {
+        // For `/vms/100`, these are `/` and `/vms`.
         let parents = path.match_indices('/').map(|(at, _)| &path[..at.max(1)]);
         for level in parents.chain([path]).rev() {
             let Some(subjects) = self.entries.get(level) else { continue };

@@ -87,10 +87,10 @@ impl<'a> Planner<'a> {
             let Some(offered_role) = scope.role_for(offered) else { continue };
             is_mapped = true;
 
-            // Each candidate has its grantee, followed by the groups whose grant would make it needless.
+            // Each candidate is a grantee, the groups whose grant would make its own needless, and a role.
             let mut candidates = Vec::new();
             if let Some((name, role)) = self.group_role(subject, holders, scope, offered) {
-                candidates.push((vec![format!("group:{name}")], role));
+                candidates.push((format!("group:{name}"), Vec::<String>::new(), role));
             }
             for user in holders {
                 let role = self.role_of(user, scope, offered);
@@ -102,18 +102,21 @@ impl<'a> Planner<'a> {
                     report.skip(&item, &reason);
                 }
                 let groups = user.groups.iter().map(|group| group.replacen('@', "group:", 1));
-                let names = [format!("user:{}", user.name)].into_iter().chain(groups);
-                candidates.extend(role.map(|role| (names.collect(), role)));
+                if let Some(role) = role {
+                    candidates.push((format!("user:{}", user.name), groups.collect(), role));
+                }
             }
 
-            for (names, role) in candidates {
-                if names.iter().any(|name| self.has_grant(name, role, scope)) {
+            for (grantee, groups, role) in candidates {
+                if self.has_grant(&grantee, role, scope)
+                    || groups.iter().any(|group| self.has_grant(group, role, scope))
+                {
                     continue;
                 }
                 match &scope.problem {
                     Some(problem) => report.skip(&item, problem),
                     None => {
-                        let grant = PlannedGrant { to: names[0].clone(), role, scope };
+                        let grant = PlannedGrant { to: grantee, role, scope };
                         self.grants.entry(grant.to.clone()).or_default().push(grant);
                     }
                 }
@@ -122,11 +125,12 @@ impl<'a> Planner<'a> {
 
         let names = Vec::from_iter(roles.keys().map(String::as_str)).join(", ");
         let privileges = roles.values().filter_map(|role| role.privileges).fold(0, |a, b| a | b);
+        let is_full_administrator = privileges == ALL && path == "/";
         if roles.contains_key("NoAccess") {
             report.skip(&item, "NoAccess needs no deny rule: the grants leave out what it hides");
         } else if !is_mapped {
             report.skip(&item, &format!("{names} has no equivalent on this path"));
-        } else if privileges & UNMAPPED != 0 && (privileges != ALL || path != "/") {
+        } else if privileges & UNMAPPED != 0 && !is_full_administrator {
             report.skip(&item, &format!("some privileges of {names} have no equivalent"));
         }
     }
