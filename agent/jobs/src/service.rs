@@ -96,6 +96,7 @@ impl<T: Clone> JobWaiter<T> {
 
     /// Returns whether the job has ended.
     pub fn has_ended(&self) -> bool {
+        // The job's task drops the sender when it ends, also by a panic.
         self.outcome.has_changed().is_err()
     }
 

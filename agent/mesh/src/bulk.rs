@@ -41,6 +41,7 @@ impl Mesh {
         route: BulkRoute<'_>,
     ) -> Result<BulkConnection, DialError> {
         let pool = &self.pool;
+        // `only_looks` exempts the connection from the peer's check for a duplicate identity.
         let hello = Hello { only_looks: true, ..pool.gate.hello().ok_or(DialError::Standalone)? };
         let mut candidates = match route {
             BulkRoute::Only(addresses) => DialCandidate::from_addresses(addresses),

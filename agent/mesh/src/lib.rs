@@ -99,7 +99,9 @@ impl Mesh {
         let mtu_discovery = underlay.mtu_discovery;
         let (endpoint, transport, accepting) =
             endpoint::create_endpoint(underlay, keypair, &identity)?;
-        let relay_transport = Arc::new(endpoint::transport_config(false));
+        // Relay paths carry only minimum-size packets.
+        let relay_mtu_discovery = false;
+        let relay_transport = Arc::new(endpoint::transport_config(relay_mtu_discovery));
         let (events, _) = broadcast::channel(EVENTS_MAX);
         let messages = router.messages(StreamKind::Relay, relay::INBOX_MAX);
         let pool = Arc::new(Pool::new(
@@ -137,7 +139,8 @@ impl Mesh {
     /// # Errors
     /// [`DialError`]. A failed dial also emits [`Event::Unreachable`] and starts a backoff.
     pub async fn connect(&self, peer: NodeId) -> Result<(), DialError> {
-        self.pool.get_or_dial(peer, true).await.map(|_| ())
+        let skip_backoff = true;
+        self.pool.get_or_dial(peer, skip_backoff).await.map(|_| ())
     }
 
     /// Starts dialling the node in the background, unless it is connected or in backoff.
@@ -198,7 +201,8 @@ impl Mesh {
         peer: NodeId,
         kind: StreamKind,
     ) -> Result<(SendStream, RecvStream), DialError> {
-        let peer = self.pool.get_or_dial(peer, false).await?;
+        let skip_backoff = false;
+        let peer = self.pool.get_or_dial(peer, skip_backoff).await?;
         if kind == StreamKind::Sync && peer.black_hole.is_large_data_paused() {
             return Err(DialError::Stalled);
         }

@@ -115,6 +115,7 @@ fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub(super) struct PreauthGuard {
     handshakes: Arc<Mutex<HandshakeLimiter>>,
     source: Source,
+    /// The quota that the connection counts against. `None` once the count has ended.
     pool: Mutex<Option<PreauthPool>>,
 }
 

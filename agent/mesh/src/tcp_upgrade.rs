@@ -210,7 +210,8 @@ impl TcpUpgrade {
             TcpError::NotListening
         };
 
-        if self.has_failed.swap(true, Ordering::Relaxed) {
+        let is_already_reported = self.has_failed.swap(true, Ordering::Relaxed);
+        if is_already_reported {
             return DataPath::Quic(None);
         }
         DataPath::Quic(Some(TcpFallback {
@@ -279,11 +280,8 @@ impl TcpUpgrade {
                 };
             }
         };
-        if decision.await? {
-            Ok(DataPath::Tcp(Box::new(accepted?)))
-        } else {
-            Ok(DataPath::Quic(None))
-        }
+        let uses_tcp = decision.await?;
+        if uses_tcp { Ok(DataPath::Tcp(Box::new(accepted?))) } else { Ok(DataPath::Quic(None)) }
     }
 
     /// Returns the first connection on which the peer proves its key and sends `probe`.

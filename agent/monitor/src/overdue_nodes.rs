@@ -27,6 +27,7 @@ struct Absences(BTreeMap<NodeId, Absence>);
 enum Absence {
     /// Online at the last check. It can go offline and lose its mark before the next one.
     NotBegun,
+    /// Not online since this monotonic time, in milliseconds.
     Since(u64),
     Reported,
 }

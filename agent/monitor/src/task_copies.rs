@@ -85,8 +85,8 @@ impl TaskCopies {
             Vec::from_iter(keepers_of(owner, &candidates(&membership)).take(ASKED_KEEPERS));
         let asked =
             join_all(keepers.iter().map(|keeper| self.request(*keeper, &request, RECALL_TIMEOUT)));
-        let (answers, own) = tokio::join!(asked, self.read(owner));
-        let encoded = answers.into_iter().flatten().chain([own]);
+        let (answers, stored_here) = tokio::join!(asked, self.read(owner));
+        let encoded = answers.into_iter().flatten().chain([stored_here]);
         let copies =
             encoded.filter_map(|bytes| SignedCopy::verify(&bytes, &owner, membership.datacenter));
         copies.max_by_key(|copy| copy.version).map(|copy| copy.tasks)
@@ -115,6 +115,7 @@ impl TaskCopies {
         let mut attempts = self.attempts();
         for (keeper, response) in keepers.into_iter().zip(responses) {
             let (_, left) = attempts.entry(keeper).or_insert((digest, ATTEMPTS_MAX));
+            // A keeper that has taken the copy needs no more attempts.
             *left = if response.is_some() { 0 } else { left.saturating_sub(1) };
         }
         attempts.values().any(|(_, left)| *left > 0)
@@ -153,8 +154,11 @@ impl TaskCopies {
             let has_keepers = due.as_ref().is_some_and(|(_, keepers)| !keepers.is_empty());
             if has_keepers && due != sent && !is_starting {
                 bucket.refill(SEND_RATE_LIMIT, self.node.now().mono);
-                if bucket.take() && !self.send().await {
-                    sent = due;
+                if bucket.take() {
+                    let needs_retry = self.send().await;
+                    if !needs_retry {
+                        sent = due;
+                    }
                 }
             } else {
                 tokio::select! {
@@ -184,6 +188,7 @@ impl TaskCopies {
         }
     }
 
+    /// Serves one request. Returns `None` if it gets no response.
     async fn answer(self, Session { from, mut send, mut recv }: Session) -> Option<()> {
         let request = read_frame(&mut recv, StreamKind::Tasks.frame_bytes_max()).await.ok()??;
         let response = match CopyRequest::decode(&request).ok()? {
@@ -194,7 +199,7 @@ impl TaskCopies {
     }
 
     /// Stores a copy, which only its own node can replace. A disk error is not reported, since the
-    /// sender could only repeat the request.
+    /// sender could only repeat the request. Returns `None` if the copy is refused.
     async fn keep(&self, owner: NodeId, bytes: Vec<u8>) -> Option<()> {
         let mut senders = self.senders.lock().await;
         let now = self.node.now().mono;
@@ -214,6 +219,7 @@ impl TaskCopies {
         saving.await.ok()
     }
 
+    /// Returns the stored copy of a node, or no bytes if there is none.
     async fn read(&self, owner: NodeId) -> Vec<u8> {
         let path = self.path_of(owner);
         let reading =
@@ -244,5 +250,7 @@ fn remove_oldest(path: &Path) {
     let copies = BTreeSet::from_iter(
         copies.filter_map(|entry| Some((entry.metadata().ok()?.modified().ok()?, entry.path()))),
     );
-    copies.iter().rev().skip(COPIES_MAX).for_each(|(_, path)| drop(fs::remove_file(path)));
+    for (_, old_copy) in copies.iter().rev().skip(COPIES_MAX) {
+        let _ = fs::remove_file(old_copy);
+    }
 }

@@ -126,7 +126,9 @@ pub fn learned_macs() -> io::Result<BTreeSet<(u32, String)>> {
 
 fn parse_neighbour(message: &[u8]) -> Option<(u32, String)> {
     let (fixed, attributes) = message.split_first_chunk::<NEIGHBOUR_LEN>()?;
-    Some((parse_number(&fixed[4..8])?, format_mac(find_attribute(attributes, NDA_LLADDR)?)?))
+    let port_index = parse_number(&fixed[4..8])?;
+    let mac = format_mac(find_attribute(attributes, NDA_LLADDR)?)?;
+    Some((port_index, mac))
 }
 
 /// Requests all objects of one kind, and parses each.
@@ -151,7 +153,8 @@ fn dump<T>(
     for _ in 0..RESPONSES_MAX {
         let (length, _) = recv(&socket, &mut response[..], RecvFlags::empty())?;
         let received = &response[..length.min(RESPONSE_BYTES)];
-        if parse_response(received, |message| objects.extend(parse(message)))? {
+        let is_last = parse_response(received, |message| objects.extend(parse(message)))?;
+        if is_last {
             break;
         }
     }

@@ -164,10 +164,10 @@ fn is_reachable_from_other_hosts(address: &HostAddress) -> bool {
 }
 
 fn is_guest_interface(interface: &str) -> bool {
-    let (start, digits) = DOCKER_BRIDGE;
-    GUEST_INTERFACE_PREFIXES.iter().any(|start| interface.starts_with(start))
+    let (docker_prefix, digits) = DOCKER_BRIDGE;
+    GUEST_INTERFACE_PREFIXES.iter().any(|prefix| interface.starts_with(prefix))
         || interface
-            .strip_prefix(start)
+            .strip_prefix(docker_prefix)
             .is_some_and(|id| id.len() == digits && id.chars().all(|c| c.is_ascii_hexdigit()))
 }
 

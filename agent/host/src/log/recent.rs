@@ -53,7 +53,8 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for RecentLines {
         let text = redact(&text);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut lines = LINES.lock().unwrap_or_else(PoisonError::into_inner);
-        let number = now.as_nanos().max(lines.back().map_or(0, |last| last.0 + 1));
+        let number_min = lines.back().map_or(0, |(last_number, _)| last_number + 1);
+        let number = now.as_nanos().max(number_min);
         if lines.len() == LINES_MAX {
             lines.pop_front();
         }
@@ -64,8 +65,11 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for RecentLines {
 /// Returns lines that this process has logged.
 pub fn recent_lines(query: &LogQuery) -> LogPage {
     let lines = LINES.lock().unwrap_or_else(PoisonError::into_inner);
-    let after = query.after.as_ref().and_then(|cursor| cursor.parse().ok());
-    let new =
-        lines.iter().filter(|(number, _)| Some(*number) > after).map(|(_, line)| line.clone());
-    LogPage::new(new.collect(), lines.back().map(|last| last.0.to_string()), query)
+    let after: Option<u128> = query.after.as_ref().and_then(|cursor| cursor.parse().ok());
+    let new_lines = lines
+        .iter()
+        .filter(|(number, _)| after.is_none_or(|after| *number > after))
+        .map(|(_, line)| line.clone());
+    let next_cursor = lines.back().map(|(number, _)| number.to_string());
+    LogPage::new(new_lines.collect(), next_cursor, query)
 }

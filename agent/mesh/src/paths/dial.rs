@@ -345,8 +345,9 @@ impl Dialler {
             .extend(race.start_next_candidate().map(|next| self.try_candidate(peer, alpn, next)));
         let outcome = tokio::time::timeout(timing.timeout, async {
             loop {
-                let is_relay = matches!(race.queued.front(), Some(DialCandidate::Relay(_)));
-                let stagger = if is_relay && !relay_started { timing.relay_delay } else { STAGGER };
+                let is_relay_next = matches!(race.queued.front(), Some(DialCandidate::Relay(_)));
+                let stagger =
+                    if is_relay_next && !relay_started { timing.relay_delay } else { STAGGER };
                 let next = tokio::select! {
                     biased;
                     Some((index, result)) = attempts.next() => {

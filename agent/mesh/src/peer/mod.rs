@@ -78,6 +78,7 @@ impl Peer {
         relays: Arc<RelayPaths>,
     ) -> Self {
         if let Some(observer) = AckObserver::for_connection(&connection) {
+            // No ACK is expected for the full-size packets of the handshake.
             observer.clear_unacked();
         }
         Self {

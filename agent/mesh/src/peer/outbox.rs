@@ -60,11 +60,8 @@ impl Outbox {
         }
         queue.bytes += size;
         queue.frames.push_back(frame);
-        if std::mem::replace(&mut queue.has_writer, true) {
-            EnqueueOutcome::Queued
-        } else {
-            EnqueueOutcome::First
-        }
+        let had_writer = std::mem::replace(&mut queue.has_writer, true);
+        if had_writer { EnqueueOutcome::Queued } else { EnqueueOutcome::First }
     }
 
     /// Returns whether the frame can be queued during an MTU black hole: it must be small and fit
@@ -107,8 +104,8 @@ impl Outbox {
         self.frames_available.notify_one();
     }
 
-    fn mark_written(&self, count: usize) {
-        self.lock().bytes -= count;
+    fn mark_written(&self, bytes: usize) {
+        self.lock().bytes -= bytes;
     }
 
     /// Discards the current write and all queued frames, except those small enough to be sent

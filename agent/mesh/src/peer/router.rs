@@ -192,7 +192,8 @@ impl Router {
     /// Queues a bulk connection, or closes it if the queue is full or missing.
     pub(crate) fn enqueue_bulk(&self, bulk: BulkConnection) {
         let connection = bulk.connection.clone();
-        if self.bulk.as_ref().is_none_or(|queue| queue.try_send(bulk).is_err()) {
+        let is_queued = self.bulk.as_ref().is_some_and(|queue| queue.try_send(bulk).is_ok());
+        if !is_queued {
             connection.close(CloseCode::Busy.number().into(), b"too many transfers at once");
         }
     }
@@ -364,7 +365,9 @@ async fn read_to_end_bounded(
     max_bytes: usize,
 ) -> Result<Option<Bytes>, ReadError> {
     let mut message = BytesMut::new();
-    while let Some(chunk) = recv.read_chunk(max_bytes + 1 - message.len(), true).await? {
+    let ordered = true;
+    // One byte beyond the limit shows that the stream is too long.
+    while let Some(chunk) = recv.read_chunk(max_bytes + 1 - message.len(), ordered).await? {
         message.extend_from_slice(&chunk.bytes);
         if message.len() > max_bytes {
             return Ok(None);

@@ -99,6 +99,7 @@ pub(super) struct PoolState {
 }
 
 impl PoolState {
+    /// Returns whether the dial that `dial_token` identifies has ended or was replaced by a later one.
     fn is_dial_over(&self, id: NodeId, dial_token: &Arc<()>) -> bool {
         self.dials.get(&id).is_none_or(|dial| !Arc::ptr_eq(&dial.token, dial_token))
     }
@@ -188,7 +189,8 @@ impl Pool {
             self.expect_ack(&peer);
             return outgoing.send_to(&peer);
         }
-        match self.ensure_dial(&mut state, id, false) {
+        let skip_backoff = false;
+        match self.ensure_dial(&mut state, id, skip_backoff) {
             Ok(dial) => dial.buffer_outgoing(outgoing, &self.counters),
             Err(_) => {
                 outgoing.count_as_dropped(&self.counters);
@@ -220,8 +222,9 @@ impl Pool {
     pub(super) fn dial_in_background(self: &Arc<Self>, id: NodeId) {
         let mut state = self.write_state();
         if !state.peers.contains_key(&id) {
+            let skip_backoff = false;
             // The result is ignored: an error only means that the node cannot be dialled right now.
-            let _ = self.ensure_dial(&mut state, id, false);
+            let _ = self.ensure_dial(&mut state, id, skip_backoff);
         }
     }
 
@@ -232,7 +235,8 @@ impl Pool {
         let mut state = self.write_state();
         let is_new = !state.peers.contains_key(&id) && !state.dials.contains_key(&id);
         let is_due = is_new && !state.routes.is_backing_off(id, self.now());
-        if is_due && let Ok(dial) = self.ensure_dial(&mut state, id, false) {
+        let skip_backoff = false;
+        if is_due && let Ok(dial) = self.ensure_dial(&mut state, id, skip_backoff) {
             dial.is_for_relaying = true;
         }
     }
@@ -265,7 +269,9 @@ impl Pool {
             self.spawn_dial(id, dial_token);
         }
         let dial = state.dials.entry(id).or_default();
-        if std::mem::take(&mut dial.is_for_relaying) {
+        // This node now needs the connection itself, so a dial for relaying may use relays too.
+        let was_for_relaying = std::mem::take(&mut dial.is_for_relaying);
+        if was_for_relaying {
             self.relays_due.notify_waiters();
         }
         Ok(dial)
@@ -405,8 +411,10 @@ impl Pool {
     }
 
     fn should_try_relays(&self, id: NodeId) -> bool {
-        (!self.is_overloaded() || self.is_reachable_via_relay(id))
-            && self.is_dial_for_own_traffic(id)
+        if self.is_overloaded() && !self.is_reachable_via_relay(id) {
+            return false;
+        }
+        self.is_dial_for_own_traffic(id)
     }
 
     fn is_dial_for_own_traffic(&self, id: NodeId) -> bool {
@@ -441,6 +449,7 @@ impl Pool {
             || permits_per_dial(capacity, self.overload_factor.load(Ordering::Relaxed));
         // The semaphore is never closed.
         let mut permit = DialPermit(semaphore.acquire_many(permit_count()).await.ok());
+        // The overload may have ended during the wait.
         if permit_count() == 1 {
             permit.release_extra_permits();
         }

@@ -38,7 +38,10 @@ impl Pool {
     }
 
     pub(crate) fn check_path_locked(self: &Arc<Self>, state: &mut PoolState, id: NodeId) {
-        let Some(peer) = state.peers.get(&id).filter(|_| !state.stopped) else { return };
+        if state.stopped {
+            return;
+        }
+        let Some(peer) = state.peers.get(&id) else { return };
         match state.path_managers.get(&id) {
             Some(wake) => wake.notify_one(),
             None if self.path_action(state, peer) == PathAction::Nothing => {}
@@ -211,6 +214,7 @@ async fn manage_path(pool: Arc<Pool>, id: NodeId, wake: Arc<Notify>) {
                     () = sleep(wait) => {}
                 }
             }
+            // `Wider` takes any other path, because the current one drops large packets.
             PathAction::Wider | PathAction::Better { .. } => {
                 let (candidates, wait_max) = match action {
                     PathAction::Better { addresses, wait_max } => {

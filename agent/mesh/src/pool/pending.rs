@@ -42,6 +42,7 @@ pub(crate) struct PendingDial {
 }
 
 impl Outgoing {
+    /// Returns `false` if a push frame was dropped. A dropped datagram or message is only counted.
     pub(crate) fn send_to(self, peer: &Peer) -> bool {
         match self {
             Self::Datagram(bytes) => peer.send_datagram(bytes),
@@ -73,6 +74,7 @@ impl Outgoing {
 }
 
 impl PendingDial {
+    /// Buffers data until the dial ends. Returns `false` if `outgoing` was dropped instead.
     pub(crate) fn buffer_outgoing(&mut self, outgoing: Outgoing, counters: &Counters) -> bool {
         if let Outgoing::Frame(frame) = outgoing {
             let size = PREFIX_BYTES + frame.len();

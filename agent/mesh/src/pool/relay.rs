@@ -63,14 +63,15 @@ pub(crate) async fn handle_relay_messages(pool: Weak<Pool>, mut messages: mpsc::
                     pool.counters.carried_dropped.add(1);
                 }
             }
-            Ok(RelayMessage::Carried { from: peer, packet }) => {
+            Ok(RelayMessage::Carried { from: origin, packet }) => {
+                let relay = from;
                 // The original sender must be a known member or already have a relay path.
                 // Otherwise forged sender ids could fill the relay table.
                 let is_known =
-                    pool.relays.contains(peer, from) || pool.addresses.of(peer).is_known();
-                if is_known && peer != pool.own_id {
+                    pool.relays.contains(origin, relay) || pool.addresses.of(origin).is_known();
+                if is_known && origin != pool.own_id {
                     let packet = bytes.slice_ref(packet);
-                    if !pool.relays.inject_packet(peer, from, packet) {
+                    if !pool.relays.inject_packet(origin, relay, packet) {
                         pool.counters.carried_dropped.add(1);
                     }
                 }
@@ -115,16 +116,17 @@ impl RelayRateLimiter {
     }
 
     fn try_take_token(&mut self, peer: NodeId, now: Instant) -> bool {
-        let time = now.saturating_duration_since(self.start);
+        let elapsed = now.saturating_duration_since(self.start);
         if self.last_pruned.is_none_or(|then| now > then + PRUNE_INTERVAL) {
             self.buckets.retain(|_, bucket| {
-                bucket.refill(RELAY_RATE_LIMIT, time);
+                bucket.refill(RELAY_RATE_LIMIT, elapsed);
                 bucket.fill_ratio(RELAY_RATE_LIMIT) < 1.0
             });
             self.last_pruned = Some(now);
         }
-        let bucket = self.buckets.entry(peer).or_insert(TokenBucket::full(RELAY_RATE_LIMIT, time));
-        bucket.refill(RELAY_RATE_LIMIT, time);
+        let bucket =
+            self.buckets.entry(peer).or_insert(TokenBucket::full(RELAY_RATE_LIMIT, elapsed));
+        bucket.refill(RELAY_RATE_LIMIT, elapsed);
         bucket.take()
     }
 }

@@ -37,6 +37,7 @@ impl Pool {
             age: old.connected_at.elapsed(),
             is_doubted: old.is_suspect(),
         });
+        // `None` if there is no other connection.
         let precedence = state.routes.install(new.id, new.connection_rank(self.own_id), existing);
         let new_wins = precedence.is_none_or(Precedence::new_wins);
         let current = match &old {
@@ -159,7 +160,8 @@ impl Pool {
         if restarted {
             // A QUIC stateless reset means that the peer's agent has restarted and is up, so dial
             // it immediately. If that fails, it is dialled later on demand.
-            let _ = self.ensure_dial(&mut state, peer.id, true);
+            let skip_backoff = true;
+            let _ = self.ensure_dial(&mut state, peer.id, skip_backoff);
         }
     }
 }

@@ -25,6 +25,9 @@ use crate::wire::congestion_observer::AckObserver;
 /// Interval for checking whether in-flight large data has stalled.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Size of a small probe, which an MTU black hole lets through.
+const SMALL_PROBE_BYTES: usize = 1;
+
 /// Size of a large probe: several full packets at any MTU.
 const LARGE_PROBE_BYTES: usize = 4 * 1024;
 
@@ -32,6 +35,7 @@ impl Peer {
     /// Sends `bytes` of padding. Returns whether it was acknowledged in time. For a large probe,
     /// one acknowledged full packet is enough.
     async fn send_padding_probe(&self, bytes: usize, time_limit: Duration) -> bool {
+        // Without an observer no stall can be detected, so nothing is sent and the probe passes.
         let Some(observer) = AckObserver::for_connection(&self.connection) else { return true };
         let acked_before = observer.acked_count();
         let Ok(Ok(mut stream)) = timeout(time_limit, self.connection.open_uni()).await else {
@@ -40,7 +44,11 @@ impl Peer {
         let padding = Bytes::from(vec![0; bytes]);
         // A peer that does not know this stream kind stops the stream, which also proves delivery.
         let is_acked = send_or_cancel(&mut stream, StreamKind::Trial, padding, time_limit).await;
-        is_acked || (bytes > SMALL_BYTES_MAX && observer.acked_count() > acked_before)
+        if is_acked {
+            return true;
+        }
+        let is_large = bytes > SMALL_BYTES_MAX;
+        is_large && observer.acked_count() > acked_before
     }
 
     fn large_data_unacked_since(&self) -> Option<Instant> {
@@ -65,8 +73,8 @@ impl Pool {
 }
 
 async fn monitor_black_hole(pool: Arc<Pool>, peer: Arc<Peer>) {
-    if let Some(since) = detect_stall(&pool, &peer).await {
-        pause_large_data_until_recovered(&pool, &peer, since).await;
+    if let Some(stalled_at) = detect_stall(&pool, &peer).await {
+        pause_large_data_until_recovered(&pool, &peer, stalled_at).await;
     }
     peer.black_hole.stop_monitor();
 }
@@ -75,14 +83,16 @@ async fn monitor_black_hole(pool: Arc<Pool>, peer: Arc<Peer>) {
 /// `None` if the data arrived or the connection closed.
 async fn detect_stall(pool: &Pool, peer: &Peer) -> Option<Instant> {
     let mut detector = BlackHoleDetector::default();
-    let start = peer.large_data_unacked_since()?;
+    // The detector takes its times as offsets from a common origin.
+    let origin = peer.large_data_unacked_since()?;
     loop {
-        let since = peer.large_data_unacked_since()?;
-        let wait = UnackedPeriod { since: since.saturating_duration_since(start) };
-        let now = start.elapsed();
+        let unacked_since = peer.large_data_unacked_since()?;
+        let period = UnackedPeriod { since: unacked_since.saturating_duration_since(origin) };
+        let elapsed = origin.elapsed();
         let packets_received = peer.connection.stats().udp_rx.datagrams;
-        if detector.poll_stalled(now, Some(wait), packets_received, pool.black_hole_timeout(peer)) {
-            return Some(since);
+        let time_limit = pool.black_hole_timeout(peer);
+        if detector.poll_stalled(elapsed, Some(period), packets_received, time_limit) {
+            return Some(unacked_since);
         }
         tokio::select! {
             () = sleep(POLL_INTERVAL) => {}
@@ -92,18 +102,19 @@ async fn detect_stall(pool: &Pool, peer: &Peer) -> Option<Instant> {
 }
 
 /// Pauses the sending of large data until a large probe succeeds or the connection closes.
-async fn pause_large_data_until_recovered(pool: &Arc<Pool>, peer: &Arc<Peer>, since: Instant) {
+async fn pause_large_data_until_recovered(pool: &Arc<Pool>, peer: &Arc<Peer>, stalled_at: Instant) {
     let black_hole = &peer.black_hole;
     black_hole.set_send_timeout(pool.black_hole_timeout(peer) * 2);
     black_hole.pause_large_data();
     // Yield so that the sending tasks reset their streams first. Otherwise more large packets would
     // fill the congestion window that the small ones need.
     yield_now().await;
-    set_small_only(peer, true);
+    set_small_only_and_clear_unacked(peer, true);
     pool.counters.stalls.add(1);
     tracing::debug!(peer = %peer.id.short(), path = %peer.path(), "nothing large gets through");
 
     // A small probe that arrives while a large one is lost tells a black hole from a dead path.
+    // `probes` takes its times as offsets from `stalled_at`, so the stall begins at zero.
     let mut probes = BlackHoleProbes::new(Duration::ZERO);
     let mut closed = pin!(peer.connection.closed());
     loop {
@@ -113,7 +124,7 @@ async fn pause_large_data_until_recovered(pool: &Arc<Pool>, peer: &Arc<Peer>, si
         let mut large_arrived = false;
         let probe = async {
             let _send_guard = black_hole.lock_send().await;
-            small_arrived = peer.send_padding_probe(1, time_limit * 2).await;
+            small_arrived = peer.send_padding_probe(SMALL_PROBE_BYTES, time_limit * 2).await;
             large_arrived =
                 small_arrived && peer.send_padding_probe(LARGE_PROBE_BYTES, time_limit).await;
         };
@@ -121,12 +132,14 @@ async fn pause_large_data_until_recovered(pool: &Arc<Pool>, peer: &Arc<Peer>, si
             () = probe => {}
             _ = &mut closed => return,
         }
-        set_small_only(peer, !large_arrived);
+        // Also needed if the mode stays the same: no ACK will come for a probe that was reset.
+        set_small_only_and_clear_unacked(peer, !large_arrived);
         if large_arrived {
             break;
         }
-        if probes.record_failure(since.elapsed(), small_arrived) {
-            black_hole.mark_reported(since);
+        let should_report = probes.record_failure(stalled_at.elapsed(), small_arrived);
+        if should_report {
+            black_hole.mark_reported(stalled_at);
             pool.emit(Event::Stalled { peer: peer.id });
             pool.check_path(peer.id);
         }
@@ -145,7 +158,9 @@ async fn pause_large_data_until_recovered(pool: &Arc<Pool>, peer: &Arc<Peer>, si
     pool.emit(Event::Released { peer: peer.id });
 }
 
-fn set_small_only(peer: &Peer, small_only: bool) {
+/// Tells the congestion controller whether only small data is sent, and makes it forget the large
+/// packets that still await an ACK.
+fn set_small_only_and_clear_unacked(peer: &Peer, small_only: bool) {
     if let Some(observer) = AckObserver::for_connection(&peer.connection) {
         observer.set_small_only(small_only);
         observer.clear_unacked();

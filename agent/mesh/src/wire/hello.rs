@@ -165,6 +165,7 @@ pub(crate) async fn accept_hello(
         }
         let (Ok(theirs), Some(ours)) = (theirs, ours) else { return Err(HelloError::Standalone) };
 
+        // The delay is negative, because the dialler read its clock before this node did.
         let clock_ahead_ms =
             clock_ahead_ms(&ours, &theirs, -one_way_delay_ms(connection), processing_delay);
         // The peer may ask for a signed statement about another agent that has this node's key.

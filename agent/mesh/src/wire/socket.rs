@@ -145,10 +145,14 @@ fn read_icmp_error(socket: &UdpSocket) -> io::Result<Option<SocketAddr>> {
         let from_network = [SO_EE_ORIGIN_ICMP, SO_EE_ORIGIN_ICMP6].contains(&details.ee_origin);
         from_network && details.ee_errno == nix::libc::ECONNREFUSED as u32
     });
-    Ok(error.address.filter(|_| is_refusal).and_then(|address| {
-        let v4 = address.as_sockaddr_in().map(|v4| SocketAddrV4::from(*v4).into());
-        v4.or_else(|| address.as_sockaddr_in6().map(|v6| SocketAddrV6::from(*v6).into()))
-    }))
+    if !is_refusal {
+        return Ok(None);
+    }
+    let Some(address) = error.address else { return Ok(None) };
+    if let Some(v4) = address.as_sockaddr_in() {
+        return Ok(Some(SocketAddrV4::from(*v4).into()));
+    }
+    Ok(address.as_sockaddr_in6().map(|v6| SocketAddrV6::from(*v6).into()))
 }
 
 impl AsyncUdpSocket for IcmpAwareSocket {
@@ -184,11 +188,11 @@ impl AsyncUdpSocket for IcmpAwareSocket {
         let mut readiness = self.readiness.lock().unwrap_or_else(PoisonError::into_inner);
         let mut errors = 0;
         loop {
-            let ready = readiness.get_or_insert_with(|| {
+            let wait = readiness.get_or_insert_with(|| {
                 let io = self.io.clone();
                 Box::pin(async move { io.ready(Interest::READABLE | Interest::ERROR).await })
             });
-            let ready = ready!(ready.as_mut().poll(cx));
+            let ready = ready!(wait.as_mut().poll(cx));
             *readiness = None;
             if ready?.is_error() {
                 self.drain_error_queue();

@@ -82,7 +82,7 @@ impl Resources {
         let mut options = Default::default();
         let storages = self.storages();
         let mut reported_elsewhere = BTreeSet::new();
-        let mut configured = Some(BTreeSet::new());
+        let mut configured_storages = Some(BTreeSet::new());
         if let Some(membership) = self.0.node.membership() {
             let roster = membership.roster();
             let read = membership.replica.read(move |replica: &Replica| {
@@ -92,7 +92,7 @@ impl Resources {
             let Ok(fields) = read.await else { return };
             options = fields.unwrap_or_default();
             reported_elsewhere = self.reported_elsewhere(&membership, &storages);
-            configured = self.0.programs.storage_ids();
+            configured_storages = self.0.programs.storage_ids();
         }
         let mut store = self.0.alerts.lock().await;
         let (devices, disk_check) = self.observed_devices();
@@ -106,7 +106,7 @@ impl Resources {
             unresponsive: &measurement.unresponsive,
             storages: &storages,
             reported_elsewhere: &reported_elsewhere,
-            configured_storages: configured.as_ref(),
+            configured_storages: configured_storages.as_ref(),
             devices: &devices,
             disk_check: &disk_check,
         };
@@ -147,7 +147,7 @@ impl Resources {
         store.has_notice = !message.is_empty();
         let notice = store.has_notice.then(|| NoticeText::new(message, HINT));
         notices.set(NoticeTopic::Resources, notice);
-        // A notice is only reported when it begins.
+        // `set` reports a notice only when it begins, so later alerts are reported here.
         if was_active {
             for message in announced {
                 notices.report_newly_affected(NoticeTopic::Resources, message);
@@ -166,7 +166,10 @@ impl AlertStore {
     /// Writes the file if anything has changed.
     async fn save(&mut self) -> io::Result<()> {
         let alerts = self.alerts.without_pending();
-        let Some(file) = self.file.clone().filter(|_| alerts != self.saved) else { return Ok(()) };
+        if alerts == self.saved {
+            return Ok(());
+        }
+        let Some(file) = self.file.clone() else { return Ok(()) };
         let bytes = serde_json::to_vec(&alerts)?;
         spawn_blocking(move || Replacement::new(file).mode(0o600).write(&bytes)).await??;
         self.saved = alerts;

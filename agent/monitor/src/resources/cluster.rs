@@ -25,6 +25,9 @@ use super::{Gossip, Gossiped, Measurement, Resources};
 /// Unchanged figures are rarely sent, so a record stands for the minutes until the next, up to this many seconds.
 const GAP_S_MAX: u64 = 600;
 
+/// Two records whose boot times differ by less than this are from the same boot.
+const BOOT_TOLERANCE_S: u32 = 10;
+
 impl Resources {
     pub(super) async fn run_gossip(self, mut messages: mpsc::Receiver<Message>) {
         let mut memberships = self.0.node.watch_membership();
@@ -78,8 +81,12 @@ impl Resources {
                 () = sleep_until(schedule.next_exchange) => {
                     let alive = membership.members.alive();
                     let lacks_record = alive.iter().any(|node| gossip.table().record_of(node).is_none());
-                    if schedule.begin_exchange(lacks_record, alive.len() + 1 < members.len()) {
-                        choose_partner(&membership).inspect(|peer| gossip.exchange_with(peer));
+                    // `alive` does not include this node.
+                    let has_absent_members = alive.len() + 1 < members.len();
+                    if schedule.begin_exchange(lacks_record, has_absent_members)
+                        && let Some(peer) = choose_partner(&membership)
+                    {
+                        gossip.exchange_with(&peer);
                     }
                     continue;
                 }
@@ -98,21 +105,23 @@ impl Resources {
         gossip: &mut Gossip,
         schedule: &mut Schedule,
         published: &mut Option<(Arc<Measurement>, Record)>,
-        members: usize,
+        member_count: usize,
     ) {
         let Some(sample) = self.sampled() else { return };
         let mut has_changed = true;
         if let Some((last, record)) = published
             && !gossip.table().is_own_outdated()
         {
-            if sample.at < last.at + record_interval(members) - SAMPLE_INTERVAL / 2 {
+            // The next record goes out with the sample that is nearest to the end of the interval.
+            let earliest = last.at + record_interval(member_count) - SAMPLE_INTERVAL / 2;
+            if sample.at < earliest {
                 return;
             }
             has_changed = has_record_changed(record, &self.record_with(&sample, sample.figures));
         }
         if has_changed || Instant::now() >= schedule.next_renewal {
             let figures = match published {
-                Some((last, _)) if may_average(sample.at - last.at, has_changed, members) => {
+                Some((last, _)) if may_average(sample.at - last.at, has_changed, member_count) => {
                     sample.figures_since(last)
                 }
                 _ => sample.figures,
@@ -164,15 +173,16 @@ impl Resources {
             let before_s = u64::from(known.record.time_s);
             let time_s = u64::from(record.time_s);
             let has_kept_running = time_s.abs_diff(before_s) <= GAP_S_MAX
-                && record.boot_s.abs_diff(known.record.boot_s) < 10;
+                && record.boot_s.abs_diff(known.record.boot_s) < BOOT_TOLERANCE_S;
             if has_kept_running {
                 // The previous record stands for the minutes in between.
-                for time_s in (before_s + 60..time_s).step_by(60) {
-                    known.last_hour.add(time_s, known.record.figures.values());
+                for gap_time_s in (before_s + 60..time_s).step_by(60) {
+                    known.last_hour.add(gap_time_s, known.record.figures.values());
                 }
             }
             known.last_hour.add(time_s, record.figures.values());
-            has_changed |= known.version > 0 && has_record_changed(&known.record, &record);
+            let is_first_record = known.version == 0;
+            has_changed |= !is_first_record && has_record_changed(&known.record, &record);
             known.version = signed.version;
             known.record = record.into();
         }
@@ -182,8 +192,11 @@ impl Resources {
 
 /// Returns whether a record may hold the rates of the whole `period` since the previous one. An average
 /// over a long quiet period would hide the change that ends it.
-fn may_average(period: Duration, has_changed: bool, members: usize) -> bool {
-    !period.is_zero() && (!has_changed || period < record_interval(members) + SAMPLE_INTERVAL)
+fn may_average(period: Duration, has_changed: bool, member_count: usize) -> bool {
+    if period.is_zero() {
+        return false;
+    }
+    !has_changed || period < record_interval(member_count) + SAMPLE_INTERVAL
 }
 
 /// Chooses among the peers that are connected anyway.

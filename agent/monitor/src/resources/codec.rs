@@ -42,7 +42,9 @@ pub(super) fn value_of(record: &SignedRecord) -> String {
 
 /// Builds chitchat's message.
 pub(super) fn to_chitchat(message: &Message) -> Result<ChitchatMessage> {
-    let mut bytes = Vec::from_iter(HEADER.into_iter().chain([message.kind as u8 - 1]));
+    // chitchat numbers the kinds from 0, and `MessageKind` from 1.
+    let kind_tag = message.kind as u8 - 1;
+    let mut bytes = Vec::from_iter(HEADER.into_iter().chain([kind_tag]));
     if message.kind != MessageKind::Ack {
         u16::try_from(message.versions.len())?.serialize(&mut bytes);
         for (prefix, version) in &message.versions {
@@ -87,6 +89,7 @@ pub(super) fn from_chitchat(message: &ChitchatMessage) -> Result<Message> {
         ChitchatMessage::BadCluster => bail!("all nodes use the same cluster ID"),
     };
     let bytes = message.serialize_to_vec();
+    // Skip the header and the tag of the kind.
     let rest = &mut &bytes[HEADER.len() + 1..];
     let mut versions = BTreeMap::new();
     if kind != MessageKind::Ack {
@@ -114,7 +117,10 @@ fn read_delta(rest: &mut &[u8]) -> Result<BTreeMap<u64, SignedRecord>> {
     let mut records = BTreeMap::new();
     while !rest.is_empty() {
         match u8::deserialize(rest)? {
-            OP_NODE => drop((ChitchatId::deserialize(rest)?, <[u8; 16]>::deserialize(rest)?)),
+            OP_NODE => {
+                let _id = ChitchatId::deserialize(rest)?;
+                let _last_gc_and_from_version = <[u8; 16]>::deserialize(rest)?;
+            }
             OP_KEY_VALUE => {
                 let _key = String::deserialize(rest)?;
                 let value = String::deserialize(rest)?;

@@ -25,6 +25,9 @@ const HELPER_TIMEOUT: Duration = Duration::from_secs(110);
 /// A driver can hold a lock on its files in `/proc` and `/sys` while its device hangs.
 const KERNEL_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The unit of a disk's `size` in sysfs, whatever its real sector size.
+const SECTOR_BYTES: u64 = 512;
+
 const NOT_ALLOWED: &str =
     "this node does not allow disk checks: as root, run `peerage helper allow disks`";
 
@@ -72,6 +75,7 @@ impl Resources {
             }
             Err(_) => Err(CheckOutcome::Failed("the kernel does not list the disks".to_owned())),
         };
+        // A check that was not allowed does not count, so the next call asks again.
         *checked = (result != Err(CheckOutcome::NotAllowed)).then(Instant::now);
         self.state().disks.set_checked(result);
         if let Some(measurement) = self.measure_live().await {
@@ -86,7 +90,7 @@ impl Resources {
     }
 
     /// Reads the states of the software RAID arrays and ZFS pools, which needs no privilege. Returns
-    /// whether a pool has changed its state.
+    /// whether a pool has changed its state, which is never so before the first disk check.
     pub(super) async fn check_arrays(&self) -> bool {
         let states = run_isolated("/proc/mdstat", KERNEL_TIMEOUT, || {
             if is_container() {
@@ -173,8 +177,8 @@ impl DiskState {
         }
 
         // After a failure, the pools are still listed, but nothing is known of them.
-        let is_failure = outcome.failure().is_some() && !outcome.covers(AlertKind::Pool);
-        if is_failure && check.report.pools.is_empty() {
+        let are_pools_unknown = outcome.failure().is_some() && !outcome.covers(AlertKind::Pool);
+        if are_pools_unknown && check.report.pools.is_empty() {
             for Pool { name, kind, .. } in self.report.pools.drain(..) {
                 check.report.pools.push(Pool { name, kind, ..Pool::default() });
             }
@@ -260,6 +264,7 @@ async fn ask_helper(helper: Option<&HelperClient>) -> Result<DiskCheck, CheckOut
         Ok(Err(error)) => error.to_string(),
         Err(_) => "it did not finish in time".to_owned(),
     };
+    // The check itself has failed only if the helper responds and allows it.
     match timeout(KERNEL_TIMEOUT, helper.list_capabilities()).await {
         Ok(Ok(Some(allowed))) if allowed.get("disks") == Some(&true) => {
             Err(CheckOutcome::Failed(why))
@@ -290,15 +295,20 @@ fn read_disk(name: &str, ids: &mut BTreeSet<String>) -> (Disk, Identity) {
         _ if read_attribute(name, "queue/rotational") == "1" => "hdd",
         _ => "ssd",
     };
-    let size = read_attribute(name, "size").parse::<u64>().unwrap_or_default().saturating_mul(512);
+    let size = read_attribute(name, "size")
+        .parse::<u64>()
+        .unwrap_or_default()
+        .saturating_mul(SECTOR_BYTES);
     let device = format!("/dev/{name}");
     let model = read_attribute(name, "device/model");
     // The paths of a multipath disk, and the disks of some USB enclosures, share one WWID.
     let wwids = ["wwid", "device/wwid"].map(|path| read_attribute(name, path)).into_iter();
     let mut wwids = wwids.map(|wwid| Vec::from_iter(wwid.split_whitespace()).join("_"));
+    // Take the first WWID that no other disk has taken, or else the device path.
     let id =
         wwids.find(|wwid| !wwid.is_empty() && ids.insert(wwid.clone())).unwrap_or(device.clone());
     let bus = fs::read_link(format!("/sys/block/{name}")).unwrap_or_default();
+    // USB disks, iSCSI disks (which are below a session) and virtual devices can come and go.
     let is_removable =
         ["/usb", "/session", "/virtual/"].iter().any(|part| bus.to_string_lossy().contains(part));
     let disk = Disk { device, model, kind: kind.to_owned(), size, ..Disk::default() };

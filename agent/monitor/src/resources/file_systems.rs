@@ -31,7 +31,9 @@ impl FileSystems {
             let datasets = pool.map(|pool| dataset_mounts(&mountinfo, pool)).unwrap_or_default();
             match with_mount(mount, move |mount| read_with_datasets(mount, datasets)).await {
                 Ok(usage) => {
-                    file_systems.read_only.extend(is_read_only.then_some(path));
+                    if is_read_only {
+                        file_systems.read_only.push(path);
+                    }
                     file_systems.measured.extend(usage);
                 }
                 Err(_) => file_systems.unresponsive.push(path),
@@ -56,16 +58,17 @@ impl FileSystems {
             let Some(name) = pool_of(file_system) else { continue };
             let usage =
                 disks.pools.iter().find(|pool| pool.name == name).and_then(|pool| pool.usage);
-            file_system.total =
-                usage.map_or(0, |(_, total)| total).max(file_system.used + file_system.available);
+            let pool_total = usage.map_or(0, |(_, total)| total);
+            file_system.total = pool_total.max(file_system.used + file_system.available);
             file_system.used = file_system.total - file_system.available;
             file_system.inodes = None;
         }
     }
 }
 
+/// Returns the pool of a ZFS dataset, whose device is `pool/dataset`. `None` for other types.
 fn pool_name<'a>(type_name: &str, device: &'a str) -> Option<&'a str> {
-    device.split('/').next().filter(|_| type_name == "zfs")
+    if type_name == "zfs" { device.split('/').next() } else { None }
 }
 
 /// A ZFS dataset reports only its own contents as used, so those of its pool are added up.
@@ -87,6 +90,7 @@ fn pool_of(file_system: &FileSystem) -> Option<&str> {
 }
 
 fn is_same(a: &FileSystem, b: &FileSystem) -> bool {
-    (a.device == b.device && a.total == b.total)
-        || pool_of(a).is_some_and(|pool| pool_of(b) == Some(pool))
+    let is_same_device = a.device == b.device && a.total == b.total;
+    let is_same_pool = pool_of(a).is_some_and(|pool| pool_of(b) == Some(pool));
+    is_same_device || is_same_pool
 }

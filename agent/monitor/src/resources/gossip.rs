@@ -52,7 +52,8 @@ impl Gossip {
 
     /// Sets the members. chitchat cannot remove one, so it is restarted in that case.
     pub async fn set_members(&mut self, members: &BTreeSet<NodeId>, now: Duration) {
-        if self.table.set_members(members, now) {
+        let needs_restart = self.table.set_members(members, now);
+        if needs_restart {
             self.chitchat = Instance::spawn(&self.me, self.send.clone()).await;
             for (_, record) in self.table.records() {
                 self.chitchat.store(record).await;
@@ -122,7 +123,13 @@ impl Instance {
             VersionedValue { value: value_of(record), version, status: DeletionStatus::Set };
         let values = [(KEY.to_owned(), value)].into_iter();
         let id = chitchat_id(record.prefix);
-        self.handle.chitchat().lock().await.reset_node_state_if_update(&id, values, version, 0);
+        let last_gc_version = 0;
+        self.handle.chitchat().lock().await.reset_node_state_if_update(
+            &id,
+            values,
+            version,
+            last_gc_version,
+        );
     }
 }
 
@@ -159,8 +166,10 @@ impl Socket for MeshSocket {
         let SocketAddr::V6(to) = to else { return Ok(()) };
         let message =
             from_chitchat(&message).inspect_err(|error| warn!("resource gossip: {error}"))?;
-        if message.kind != MessageKind::Ack || !message.records.is_empty() {
-            (self.send)(to.ip().to_bits() as u64, message.encode());
+        let is_empty_ack = message.kind == MessageKind::Ack && message.records.is_empty();
+        if !is_empty_ack {
+            let prefix = to.ip().to_bits() as u64;
+            (self.send)(prefix, message.encode());
         }
         Ok(())
     }

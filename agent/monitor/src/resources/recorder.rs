@@ -32,7 +32,10 @@ impl Resources {
     /// Writes the history file, if there is one.
     pub async fn save(&self) {
         let file = self.0.file.lock().await;
-        let Some(path) = file.clone().filter(|_| self.sampled().is_some()) else { return };
+        let Some(path) = file.clone() else { return };
+        if self.sampled().is_none() {
+            return;
+        }
         let encoded = self.state().history.encode();
         let vm_history = self.state().vm_history.clone();
         let saving = spawn_blocking(move || {
@@ -75,7 +78,8 @@ impl Resources {
         sleep(FIRST_SAMPLE_DELAY).await;
         loop {
             earlier = self.measure(earlier).await;
-            if self.check_arrays().await {
+            let has_pool_changed = self.check_arrays().await;
+            if has_pool_changed {
                 pool_changed.notify_one();
             }
             if let Some(measurement) = &earlier {
@@ -94,10 +98,9 @@ impl Resources {
         let roster = membership.roster();
         let records = self.records();
         let elsewhere = roster.current().filter(|member| {
-            member.id != membership.me
-                && alive.contains(&member.id)
-                && (member.addresses.is_empty()
-                    || !member.addresses.iter().all(Address::is_loopback))
+            let is_on_this_host =
+                !member.addresses.is_empty() && member.addresses.iter().all(Address::is_loopback);
+            member.id != membership.me && alive.contains(&member.id) && !is_on_this_host
         });
         let others =
             Vec::from_iter(elsewhere.filter_map(|member| Some(&records.get(&member.id)?.figures)));

@@ -98,7 +98,8 @@ impl<S: AdmissionTransport> Admitter<S> {
             return send_refusal(&mut send, Refusal::Busy(cause)).await;
         };
         let attempt = JoinAttempt { request, joiner, binding, remote: connection.remote_address() };
-        if attempt.request.only_looks {
+        let is_dry_run = attempt.request.only_looks;
+        if is_dry_run {
             match self.dry_run_join(&attempt, pending_join).await {
                 Ok(member) => {
                     write_member_frame(&mut send, &MemberFrame::Welcome { member }).await?
@@ -162,7 +163,8 @@ impl<S: AdmissionTransport> Admitter<S> {
             invite: validated.terms.invite,
             joiner,
         };
-        if validated.already {
+        let is_already_member = validated.already;
+        if is_already_member {
             self.check_not_cloned(joiner).await?;
         } else {
             self.check_invite_has_uses_left(&validated.terms, joiner).await?;
@@ -170,6 +172,7 @@ impl<S: AdmissionTransport> Admitter<S> {
         self.check_replaced_member_is_gone(&validated).await?;
         let observed_addresses = self.check_joiner_reachable(attempt).await?;
 
+        // Admissions that query the other members happen one at a time.
         let skips_batching = validated.terms.needs_usage_query(self.me);
         let batch_ticket = (!skips_batching).then(|| self.pending.batch.add_joiner());
         widen_window_for_snapshot(connection);
@@ -185,7 +188,7 @@ impl<S: AdmissionTransport> Admitter<S> {
                 return Err(reason.into());
             }
         }
-        if !validated.already {
+        if !is_already_member {
             // Check again right before the write, because another member could have admitted a node
             // in the meantime.
             self.check_invite_has_uses_left(&validated.terms, joiner).await?;
@@ -206,12 +209,12 @@ impl<S: AdmissionTransport> Admitter<S> {
     ) -> Result<u64, AdmissionError> {
         let member = self.roster().name_of(&self.me);
         write_member_frame(send, &MemberFrame::Welcome { member }).await?;
-        let (ReplicaSnapshot { changes, vector, tallies, floor }, gc_rounds) =
+        let (ReplicaSnapshot { changes, vector, tallies, floor: gc_watermark }, gc_rounds) =
             self.replica.read(|replica| (replica.snapshot(), replica.gc_round_count())).await?;
-        for changes in chunks(&changes) {
-            write_member_frame(send, &MemberFrame::Changes(changes)).await?;
+        for chunk in chunks(&changes) {
+            write_member_frame(send, &MemberFrame::Changes(chunk)).await?;
         }
-        for part in watermark_fragments(&floor) {
+        for part in watermark_fragments(&gc_watermark) {
             write_member_frame(send, &MemberFrame::Floor(part)).await?;
         }
         write_member_frame(send, &MemberFrame::Done(ProvenVector { vector, tallies })).await?;
@@ -298,7 +301,8 @@ impl<S: AdmissionTransport> Admitter<S> {
         let observed_addresses = observed_addresses.to_vec();
         let actor = Actor { who: validated.terms.issuer_name.clone(), via: VIA_JOIN.into() };
 
-        let transaction = self.replica.transact(actor, false, move |replica, views| {
+        let wants_receipt = false;
+        let transaction = self.replica.transact(actor, wants_receipt, move |replica, views| {
             let validated = context.validate_attempt(&views.roster, &attempt)?;
             if validated.replaces != replaces {
                 // The requested name now belongs to a different member, which has not been checked

@@ -86,7 +86,7 @@ where
     let mut sources_pending = sources.len();
     let mut causes = UnreachableError { observed: sources.first().copied(), ..Default::default() };
     let mut deadline = None;
-    while !(is_reached && sources_pending == 0) {
+    while !is_reached || sources_pending > 0 {
         let next = match deadline {
             Some(deadline) => timeout_at(deadline, dialling.join_next()).await.unwrap_or(None),
             None => dialling.join_next().await,

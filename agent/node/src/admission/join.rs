@@ -246,7 +246,8 @@ impl Joiner {
     ) -> Result<String, JoinError> {
         let invitation = &information.invitation;
         let round = self.try_seeds(invitation, dialler, |connection| async move {
-            Ok(self.send_join_request(invitation, secret, &connection, true).await?.seed)
+            let is_dry_run = true;
+            Ok(self.send_join_request(invitation, secret, &connection, is_dry_run).await?.seed)
         });
         round.await.map_err(|failed_round| failed_round.error)
     }
@@ -335,8 +336,9 @@ impl Joiner {
     ) -> Result<Admission, JoinError> {
         let terms = invitation.terms();
         let me = self.key.node_id();
+        let is_dry_run = false;
         let SeedSession { seed, mut send, mut recv } =
-            self.send_join_request(invitation, secret, connection, false).await?;
+            self.send_join_request(invitation, secret, connection, is_dry_run).await?;
         self.steps.record(JoinProgress::WELCOME, &seed);
 
         let snapshot = receive_snapshot(&mut recv, &seed).await?;
@@ -374,8 +376,9 @@ impl Joiner {
         changes: Vec<ByteBuf>,
     ) -> Result<(), JoinError> {
         let changes = verify_received_changes(changes)?;
+        let relay = false;
         for change in &changes {
-            outputs.extend(replica.merge(change.clone(), false, self.clock.now()));
+            outputs.extend(replica.merge(change.clone(), relay, self.clock.now()));
         }
         if !changes.iter().all(|change| replica.knows(&change.dot)) {
             return Err(JoinError::BrokeOff("the admitting node sent incomplete settings".into()));
@@ -387,17 +390,17 @@ impl Joiner {
 /// Reads and verifies the seed's copy of the replica.
 async fn receive_snapshot(recv: &mut RecvStream, seed: &str) -> Result<ReplicaSnapshot, JoinError> {
     let mut changes = Vec::new();
-    let mut gc_watermark = Vec::new();
+    let mut gc_watermark_bytes = Vec::new();
     let ProvenVector { vector, tallies } = loop {
         match read_member_frame(recv).await? {
             MemberFrame::Changes(chunk) => changes.extend(verify_received_changes(chunk)?),
-            MemberFrame::Floor(part) => gc_watermark.extend_from_slice(&part),
+            MemberFrame::Floor(part) => gc_watermark_bytes.extend_from_slice(&part),
             MemberFrame::Done(vector) => break vector,
             other => return Err(unexpected_frame_error(other, seed)),
         }
     };
-    let floor = GcWatermark::decode(&gc_watermark).map_err(JoinError::broke_off)?;
-    let snapshot = ReplicaSnapshot { changes, vector, tallies, floor };
+    let gc_watermark = GcWatermark::decode(&gc_watermark_bytes).map_err(JoinError::broke_off)?;
+    let snapshot = ReplicaSnapshot { changes, vector, tallies, floor: gc_watermark };
     if !snapshot.is_complete() {
         return Err(JoinError::BrokeOff("the admitting node sent incomplete settings".into()));
     }
@@ -408,7 +411,7 @@ fn verify_received_changes(changes: Vec<ByteBuf>) -> Result<Vec<SignedChange>, J
     verify_changes(changes).map_err(JoinError::broke_off)
 }
 
-/// Dials all addresses of a seed concurrently.
+/// Dials all addresses of a seed concurrently. Adds each failure to `tried`.
 async fn dial_seed(
     seed: &Seed,
     dialler: &impl Dialler,

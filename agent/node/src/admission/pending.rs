@@ -18,6 +18,7 @@ const PENDING_FOR: Duration = Duration::from_secs(30);
 /// The admissions in progress, by invitation.
 #[derive(Debug, Default)]
 pub struct PendingAdmissions {
+    /// The joiners of each invitation, with the time at which each stops counting as a use.
     invites: Mutex<BTreeMap<InviteId, BTreeMap<NodeId, Instant>>>,
     /// The joining nodes that this node is serving, each with its address and number of
     /// connections.

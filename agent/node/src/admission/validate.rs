@@ -39,7 +39,7 @@ impl AdmissionContext {
         roster: &Roster,
         attempt: &JoinAttempt,
     ) -> Result<ValidatedJoin, Refusal> {
-        let member = JoinValidator {
+        let validator = JoinValidator {
             me: self.me,
             name: &roster.name_of(&self.me),
             datacenter: self.datacenter,
@@ -49,7 +49,7 @@ impl AdmissionContext {
             wall_ms: self.wall_ms,
             clock_off: self.clock_off,
         };
-        validate_join(&member, &attempt.request, attempt.joiner, &attempt.binding)
+        validate_join(&validator, &attempt.request, attempt.joiner, &attempt.binding)
     }
 
     /// Returns the edits of an admission: the invitation if it is not recorded yet, the removal of
@@ -66,7 +66,10 @@ impl AdmissionContext {
         // without this node knowing and the later record wins. It keeps its original invitation, so
         // that no use of the new one is consumed.
         let member = roster.member(joiner).filter(|member| member.is_current());
-        let invite = member.map_or(Some(validated.terms.invite), |member| member.invite);
+        let invite = match member {
+            Some(member) => member.invite,
+            None => Some(validated.terms.invite),
+        };
         let at_ms = self.wall_ms;
         let edit = roster.admission(joiner, &validated.name, &request.addresses, invite, at_ms);
         let edit = roster.with_observed_addresses(joiner, observed_addresses, edit);
@@ -96,5 +99,6 @@ fn unrecorded_invitation(roster: &Roster, request: &JoinRequest) -> Option<Invit
     let signature = request.terms_signature.as_slice().try_into().ok()?;
     let invitation = Invitation::verify(&request.terms, signature).ok()?;
     let record = roster.invite(&invitation.terms().invite);
-    record.is_none_or(|record| record.terms.is_none()).then_some(invitation)
+    let is_recorded = record.is_some_and(|record| record.terms.is_some());
+    if is_recorded { None } else { Some(invitation) }
 }

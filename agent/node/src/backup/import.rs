@@ -42,6 +42,7 @@ impl Backup {
         let ClusterRestorePlan { mut edits, left_out } =
             self.plan(replica.node_id(), name, stamp, self.reseal_secrets(replica));
         let mut import = Import { left_out, ..Import::default() };
+        // The documents that are copied with their original changes, instead of written anew.
         let mut to_copy = Vec::new();
         if self.restores_conflicts() {
             to_copy.extend(self.replica.conflicts().map(|(path, _)| path.clone()));
@@ -52,13 +53,15 @@ impl Backup {
             if import.write(replica, batch, stamp, new_incarnation(), now).is_ok() {
                 continue;
             }
+            // A batch fails as a whole, so retry each of its documents alone.
             for edit in batch {
+                let (path, _) = edit;
                 match import.write(replica, slice::from_ref(edit), stamp, new_incarnation(), now) {
                     Ok(()) => {}
-                    Err(error) if edit.0.is_reserved() => return Err(error),
+                    Err(error) if path.is_reserved() => return Err(error),
                     // A copy consists of the original changes, each of which was within the limits.
-                    Err(_) if self.restores_conflicts() => to_copy.push(edit.0.clone()),
-                    Err(error) => import.rejected.push((edit.0.clone(), error)),
+                    Err(_) if self.restores_conflicts() => to_copy.push(path.clone()),
+                    Err(error) => import.rejected.push((path.clone(), error)),
                 }
             }
         }

@@ -47,6 +47,7 @@ impl Backup {
             |node| (Some(*node) == old_member).then_some(me),
             audit_stamp,
         );
+        // The empty prefix selects all settings, but no system records.
         let mut edits = Vec::from_iter(
             ["", peerage_network::RECORDS, record_keys::RECORDS]
                 .into_iter()
@@ -120,6 +121,8 @@ fn edit_setting_all_fields(document: &Document) -> Edit {
     Edit { set: fields.collect(), ..Edit::default() }
 }
 
+/// Returns the backup's member that this node takes the place of: the one with its ID, or else the
+/// current one with its name.
 fn find_matching_old_member(roster: &Roster, me: NodeId, name: &str) -> Option<NodeId> {
     let member = roster
         .member(&me)

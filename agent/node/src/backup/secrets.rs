@@ -21,6 +21,9 @@ use super::Backup;
 /// The metadata name that marks a backup with secrets. The name of each secret starts with it.
 const SECRETS: &str = "secrets";
 
+/// How much of the hash a metadata name contains.
+const NAME_HASH_BYTES: usize = 24;
+
 /// The path prefix of the user records, which hold the TOTP keys.
 const USERS: &str = "@access/user/";
 
@@ -132,6 +135,7 @@ None => format!("{path}: the secret {field}; set it again"),
 }
 
 fn sealed_fields(replica: &Replica) -> impl Iterator<Item = (&Path, &Field, &Value)> {
+    // The empty prefix selects all settings, but no system records.
     let documents = ["", USERS, REALM_RECORDS, record_keys::RECORDS]
         .into_iter()
         .flat_map(|prefix| replica.documents(prefix));
@@ -141,10 +145,12 @@ fn sealed_fields(replica: &Replica) -> impl Iterator<Item = (&Path, &Field, &Val
     })
 }
 
+/// Returns the metadata name under which a sealed field's plaintext is stored.
 fn field_name(path: &Path, field: &Field, sealed: &Value) -> String {
     metadata_name(path, field.as_str(), &sealed.to_string())
 }
 
+/// Returns the metadata name under which a certificate's private key is stored.
 fn key_name(certificate: &StoredCertificate) -> String {
     metadata_name(&certificate.slot.path(), "key", &certificate.issued.key.id)
 }
@@ -153,5 +159,5 @@ fn key_name(certificate: &StoredCertificate) -> String {
 fn metadata_name(path: &Path, field: &str, version: &str) -> String {
     let hash =
         sha256(&[path.as_str().as_bytes(), &[0], field.as_bytes(), &[0], version.as_bytes()]);
-    format!("{SECRETS}/{}", HEXLOWER.encode(&hash[..24]))
+    format!("{SECRETS}/{}", HEXLOWER.encode(&hash[..NAME_HASH_BYTES]))
 }

@@ -201,9 +201,9 @@ impl FeedEvent {
         let touched = change.set.keys().chain(&change.unset).map(|field| field.as_str());
         let touched = touched.take(FIELDS_LISTED_MAX).collect::<Vec<_>>();
         let message = if let Some(trial) = &change.trial {
-            let lasts = trial.until_ms.saturating_sub(change.at.wall_ms());
+            let lasts_ms = trial.until_ms.saturating_sub(change.at.wall_ms());
             let fields = touched.join(", ");
-            let lasts = HumanDuration(Duration::from_millis(lasts));
+            let lasts = HumanDuration(Duration::from_millis(lasts_ms));
             format!("{}: {who} on {node_name} changed {fields} as a trial for {lasts}", change.path)
         } else if change.remove {
             format!("{} was removed by {who} on {node_name}", change.path)
