@@ -75,7 +75,8 @@ impl<H: RolloutHost> HealthCheck<'_, H> {
 
     /// Waits until the node has no problem that it did not have before `step`.
     pub(super) async fn wait_until_healthy(&self, step: &Step) -> Result<String, StepError> {
-        // This returns once the engines have answered, or have had the time to.
+        // `plan_drain` returns once the engines have answered, or have had the time to. A maximum
+        // age of zero has the disks checked again.
         tokio::join!(
             self.guests.drains.plan_drain(self.membership),
             self.host.probe(Duration::ZERO)
@@ -91,7 +92,8 @@ impl<H: RolloutHost> HealthCheck<'_, H> {
             let is_late = started.elapsed() > TIMEOUT;
             let obstacle = match self.new_problem(step).await {
                 Some(problem) if is_late => return Err(StepError::Unhealthy(problem)),
-                // One unit that never starts keeps systemd in this state for good.
+                // Booting counts only until the timeout, because one unit that never starts keeps
+                // systemd in this state for good.
                 None if !is_late && self.jobs.host_report().await?.is_booting => {
                     Some(BOOTING.to_owned())
                 }
@@ -118,7 +120,8 @@ impl<H: RolloutHost> HealthCheck<'_, H> {
             return Some(StepError::Isolated.to_string());
         }
         let mut condition = self.host.condition().await;
-        // An older agent recorded only the notices, before this step upgraded it.
+        // Keep only the new problems. `step.problems` is `None` if the baseline is from an older
+        // agent, which recorded only the notices; no problem counts as new then.
         condition
             .problems
             .retain(|id, _| step.problems.as_ref().is_some_and(|known| !known.contains(id)));

@@ -105,11 +105,11 @@ async fn publish_records(membership: &Membership, records: watch::Sender<Arc<Rol
     }
 }
 
-/// Waits until the records change, or at most [`CHECK_INTERVAL`] if `polls`.
-async fn wait_for_change(records: &mut Records, polls: bool) {
+/// Waits until the records change, or at most [`CHECK_INTERVAL`] if `should_poll`.
+async fn wait_for_change(records: &mut Records, should_poll: bool) {
     tokio::select! {
         Ok(()) = records.changed() => {}
-        () = sleep(CHECK_INTERVAL), if polls => {}
+        () = sleep(CHECK_INTERVAL), if should_poll => {}
         else => pending().await,
     }
 }
@@ -194,10 +194,10 @@ async fn report_failure(node: &Node, membership: &Membership, mut records: Recor
         let current = records.borrow_and_update().clone();
         let roster = membership.roster();
         let progress = current.progress(|node| roster.is_current(node), node.now().wall_ms);
-        let polls = is_unfinished(progress.as_ref());
+        let should_poll = is_unfinished(progress.as_ref());
         let failure = progress.and_then(|progress| failure_notice(membership, &roster, &progress));
         node.notices().set(NoticeTopic::Rollout, failure);
-        wait_for_change(&mut records, polls).await;
+        wait_for_change(&mut records, should_poll).await;
     }
 }
 
@@ -213,6 +213,7 @@ fn failure_notice(
     let failed = progress.current?;
     let labels = membership.labels();
     let candidates = membership.members.alive().into_iter().chain([membership.me]);
+    // Prefer a member that is not in maintenance, then one that did not fail, then the lowest id.
     let reporter = candidates
         .min_by_key(|node| (labels.maintenance(node).is_some(), *node == failed, *node))?;
     let message = format!("the rollout has stopped at {}", roster.name_of(&failed));

@@ -79,7 +79,8 @@ impl RolloutMaintenance<'_> {
         let labels = self.membership.labels();
         let me = &self.membership.me;
         let is_own_mark = labels.maintenance(me).is_some_and(is_of_rollout);
-        if !is_own_mark || (!self.plan.drain && !labels.stopped(me).is_empty()) {
+        let would_leave_guests_stopped = !self.plan.drain && !labels.stopped(me).is_empty();
+        if !is_own_mark || would_leave_guests_stopped {
             return Ok(());
         }
         info!(starts_guests = self.plan.drain, "ending this node's maintenance");
@@ -95,12 +96,13 @@ impl RolloutMaintenance<'_> {
 
     fn request(&self) -> Drain {
         let labels = self.membership.labels();
-        let foreign = labels.maintenance(&self.membership.me).filter(|mark| !is_of_rollout(mark));
+        let non_rollout_mark =
+            labels.maintenance(&self.membership.me).filter(|mark| !is_of_rollout(mark));
         Drain {
             membership: self.membership.clone(),
             actor: Actor::agent(),
             by: self.plan.by.clone(),
-            reason: foreign.map_or(self.reason(), |mark| &mark.reason).to_owned(),
+            reason: non_rollout_mark.map_or(self.reason(), |mark| &mark.reason).to_owned(),
             timeout: None,
         }
     }

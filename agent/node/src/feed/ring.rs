@@ -103,6 +103,7 @@ impl<T> Ring<T> {
 
 /// A cloneable handle to an event ring with subscribers.
 pub struct Feed<T> {
+    /// The number of this run of the agent: the `RUN` of a cursor.
     boot: u64,
     /// Estimates an item's size in bytes.
     weight: fn(&T) -> usize,
@@ -144,14 +145,14 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
     /// built on first read.
     pub fn publish_all_lazy(&self, items: impl IntoIterator<Item = FeedItem<T>>, at_ms: u64) {
         let mut ring = self.lock_ring();
-        let first = ring.next;
+        let batch_start = ring.next;
         for item in items {
             let number = ring.next;
             ring.next += 1;
             ring.bytes += self.weight_of(&item);
             ring.items.push_back((number, at_ms, Arc::new(item)));
         }
-        while ring.oldest_number() < first
+        while ring.oldest_number() < batch_start
             && (ring.items.len() > RING_MAX || ring.bytes > RING_BYTES_MAX)
         {
             let Some((_, _, oldest)) = ring.items.pop_front() else { break };
@@ -269,15 +270,13 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
         let last_evicted = ring.oldest_number() - 1;
         let from = id.to_owned();
         let to = self.format_cursor(last_evicted);
-        Ok(match number {
-            _ if boot != self.boot || number >= ring.next => {
-                (last_evicted, Some(Gap::of_another_run(from, to)))
-            }
-            _ if number < last_evicted => {
-                (last_evicted, Some(Gap::of_slow_reader(last_evicted - number, from, to)))
-            }
-            _ => (number, None),
-        })
+        if boot != self.boot || number >= ring.next {
+            Ok((last_evicted, Some(Gap::of_another_run(from, to))))
+        } else if number < last_evicted {
+            Ok((last_evicted, Some(Gap::of_slow_reader(last_evicted - number, from, to))))
+        } else {
+            Ok((number, None))
+        }
     }
 
     fn lock_ring(&self) -> MutexGuard<'_, Ring<T>> {

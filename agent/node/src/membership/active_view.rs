@@ -27,13 +27,13 @@ const DIAL_SPACING: Duration = Duration::from_millis(100);
 /// Dials the members of the active view and closes unneeded connections.
 pub(super) async fn maintain_connections(members: Members, mesh: Mesh, tasks: Tasks) {
     let mut changes = members.watch_active_view();
-    let mut before = ActiveView::default();
+    let mut previous_view = ActiveView::default();
     let mut activity = BTreeMap::new();
     let mut next_check = Instant::now() + CHECK_INTERVAL;
     loop {
         let active_view = changes.borrow_and_update().clone();
         let is_check_due = Instant::now() >= next_check;
-        if is_check_due || active_view.members != before.members {
+        if is_check_due || active_view.members != previous_view.members {
             let upkeep =
                 active_view.upkeep(members.me, &list_open_connections(&mesh, &mut activity));
             // A member that is expected to dial this node gets time to do so first.
@@ -41,7 +41,7 @@ pub(super) async fn maintain_connections(members: Members, mesh: Mesh, tasks: Ta
             let expected = upkeep.expect.into_iter().map(|node| (node, DIALLED_WITHIN));
             let mut spacing = Duration::ZERO;
             for (node, mut wait) in ours_to_dial.chain(expected) {
-                if !before.contains(&node) {
+                if !previous_view.contains(&node) {
                     if active_view.alive.contains(&node) {
                         wait += spacing;
                         spacing += DIAL_SPACING;
@@ -58,7 +58,7 @@ pub(super) async fn maintain_connections(members: Members, mesh: Mesh, tasks: Ta
         if is_check_due {
             next_check = Instant::now() + CHECK_INTERVAL;
         }
-        before = active_view;
+        previous_view = active_view;
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             () = sleep_until(next_check) => {}
@@ -72,13 +72,18 @@ fn list_open_connections(
     mesh: &Mesh,
     activity: &mut BTreeMap<NodeId, (u64, Instant)>,
 ) -> Vec<OpenConnection> {
-    let before = std::mem::take(activity);
+    let previous_activity = std::mem::take(activity);
     let now = Instant::now();
     let connections = mesh.peers().into_iter().map(|peer| {
-        let unchanged = before.get(&peer.peer).filter(|(carried, _)| *carried == peer.carried);
-        let since = unchanged.map_or(now, |(_, since)| *since);
-        activity.insert(peer.peer, (peer.carried, since));
-        OpenConnection { node: peer.peer, dialled: peer.dialled, idle: peer.age.min(now - since) }
+        let unchanged =
+            previous_activity.get(&peer.peer).filter(|(carried, _)| *carried == peer.carried);
+        let idle_since = unchanged.map_or(now, |(_, since)| *since);
+        activity.insert(peer.peer, (peer.carried, idle_since));
+        OpenConnection {
+            node: peer.peer,
+            dialled: peer.dialled,
+            idle: peer.age.min(now - idle_since),
+        }
     });
     connections.collect()
 }

@@ -66,7 +66,8 @@ async fn write_addresses_to_roster(
     }
     let actor = Actor::agent();
     let edit = Roster::addresses_edit(addresses);
-    let written = replica.write(member_path(&members.me), edit, actor, false).await;
+    let wants_receipts = false;
+    let written = replica.write(member_path(&members.me), edit, actor, wants_receipts).await;
     if let Err(error) = written {
         warn!(%error, "this node's new addresses could not be written yet");
     }

@@ -40,6 +40,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Interval for checking whether the local wall clock was stepped.
 const STEP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The smallest jump of the wall clock between two checks that counts as a step.
 const STEP_MIN_MS: u64 = 300;
 
 /// Capacity of the sample queue. Dropped samples are taken again later.
@@ -111,8 +113,8 @@ impl ClockStatusSinks {
         });
         self.replica.refuse_writes(status.blocking_offset());
         let state = status.warning().map(|warning| NoticeText::new(warning, CLOCK_HINT));
-        let is_refusing = u8::from(status.level == Level::Refusing);
-        self.notices.set(NoticeTopic::Clock, state.map(|state| state.grade(is_refusing)));
+        let severity = u8::from(status.level == Level::Refusing);
+        self.notices.set(NoticeTopic::Clock, state.map(|state| state.grade(severity)));
     }
 }
 
@@ -341,10 +343,10 @@ async fn query_peer_clock(mesh: &Mesh, peer: NodeId, clock: Clock) -> Option<i64
     Some(peer_clock_ahead_ms(theirs, sent_at.wall_ms, took / 2))
 }
 
-/// Returns how far the peer's clock reading is ahead of `ours_ms`, in milliseconds. `later` is how
-/// long after ours the peer's clock was read.
-fn peer_clock_ahead_ms(theirs: ClockReading, ours_ms: u64, later: Duration) -> i64 {
-    let ahead = i128::from(theirs.wall_ms) - i128::from(ours_ms) - later.as_millis() as i128;
+/// Returns how far the peer's clock reading is ahead of `ours_ms`, in milliseconds. `read_delay` is
+/// how long after ours the peer's clock was read.
+fn peer_clock_ahead_ms(theirs: ClockReading, ours_ms: u64, read_delay: Duration) -> i64 {
+    let ahead = i128::from(theirs.wall_ms) - i128::from(ours_ms) - read_delay.as_millis() as i128;
     ahead.clamp(i64::MIN.into(), i64::MAX.into()) as i64
 }
 

@@ -18,7 +18,7 @@ use crate::replica::{ReplicaHandle, WriteFailure};
 
 /// Maximum number of inbound sync sessions that are served concurrently.
 const SESSIONS_SERVED_MAX: usize = 16;
-const SESSIONS_EACH_MAX: usize = 2;
+const SESSIONS_PER_PEER_MAX: usize = 2;
 
 /// A queue of incoming mesh traffic. It is shared so that it outlives a membership; the current
 /// membership's task holds the lock.
@@ -114,7 +114,7 @@ pub(super) async fn serve_sync_sessions(
 ) {
     let mut incoming = incoming.lock().await;
     let session_slots = Arc::new(Semaphore::new(SESSIONS_SERVED_MAX));
-    let peer_limits = PerPeerLimits::new(SESSIONS_EACH_MAX);
+    let peer_limits = PerPeerLimits::new(SESSIONS_PER_PEER_MAX);
     while let Some(session) = incoming.recv().await {
         let Ok(peer_permit) = peer_limits.semaphore_for_peer(session.from).try_acquire_owned()
         else {

@@ -34,7 +34,7 @@ const EVENTS_LEN: usize = 1_024;
 const BATCH_MAX: usize = 64;
 
 /// Minimum interval for republishing the statuses if only last-seen times have changed.
-const REFRESH: Duration = Duration::from_secs(2);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The status of every other member, by id.
 pub type MemberStatuses = Arc<BTreeMap<NodeId, MemberStatus>>;
@@ -291,7 +291,8 @@ impl<D: Datagrams> LivenessTask<D> {
         }
         // The statuses are published at most once per batch, because that copies a map as large as
         // the roster.
-        let is_refresh_due = self.has_unpublished_updates && self.published_at.elapsed() >= REFRESH;
+        let is_refresh_due =
+            self.has_unpublished_updates && self.published_at.elapsed() >= REFRESH_INTERVAL;
         if !self.pending_events.is_empty() || is_refresh_due {
             self.publish_statuses();
         }
@@ -307,6 +308,7 @@ impl<D: Datagrams> LivenessTask<D> {
             && let Some((acks, rtt)) = self.datagrams.confirmations(node)
         {
             if acks == acks_before {
+                // No ACK yet: check again at the next timeout.
                 self.heartbeat = Some((node, acks_before));
             } else {
                 let outputs = self.core.on_heartbeat_acked(now, node, rtt);

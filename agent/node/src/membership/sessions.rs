@@ -184,7 +184,9 @@ impl Sessions {
             answers.filter_map(|answer| GcResponse::decode(&answer).ok()).collect();
         let agreeing = answers.iter().filter(|answer| **answer == GcResponse::Yes).count();
         // `peer` itself is one more vote in favour.
-        1 + agreeing > voter_count - agreeing
+        let votes_for = 1 + agreeing;
+        let votes_against = voter_count - agreeing;
+        votes_for > votes_against
     }
 
     pub(super) async fn handle_push(&self, from: NodeId, frame: &[u8]) -> Result<(), SyncError> {
@@ -220,10 +222,10 @@ impl Sessions {
                 (replica.digest(), vector, replica.shared_gc_watermark())
             });
             // An error means that this node is stopping.
-            if let Ok((ours, vector, watermark_id)) = state.await
+            if let Ok((ours, vector, gc_watermark)) = state.await
                 && ours.as_bytes() == peer_digest
             {
-                self.receipts.record_vector(peer, &vector, &watermark_id);
+                self.receipts.record_vector(peer, &vector, &gc_watermark);
                 self.receipts.record_matching_digest(peer_digest);
             }
         }

@@ -76,7 +76,7 @@ impl Membership {
     pub(crate) async fn start<D: Disk>(deps: MembershipDeps<D>) -> (Arc<Self>, MembershipStartup) {
         let me = deps.key.node_id();
         let datacenter = deps.replica.datacenter();
-        let node_meta = deps.initial_node_meta();
+        let initial_meta = deps.initial_node_meta();
         let hello = deps.initial_hello();
         let clock = deps.clock;
         let mesh = deps.mesh;
@@ -121,7 +121,7 @@ impl Membership {
             deps.key.clone(),
             deps.boot,
             datacenter,
-            node_meta,
+            initial_meta,
             (others.subscribe(), active_view.clone()),
             messages,
             MeshTransport(mesh.clone()),

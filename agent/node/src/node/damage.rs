@@ -70,6 +70,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 }
 
 impl DamageFixture {
+    /// With `is_closed` the store is closed cleanly; otherwise it is left as a kill leaves it.
     fn new(role: NodeRole, is_closed: bool) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let data_dir = open_data_dir(dir.path()).unwrap();
@@ -219,9 +220,9 @@ impl DamageFixture {
                     Some(&self.peer.datacenter().0[..]),
                     "{case}: it left by itself"
                 );
-                let is_apart =
+                let is_inactive =
                     Notice::read_from_meta(&data_dir.image, META_DUPLICATE_IDENTITY).is_some();
-                assert!(is_apart || !self.stays_inactive, "{case}: it takes part as a copy");
+                assert!(is_inactive || !self.stays_inactive, "{case}: it takes part as a copy");
             }
             NodeRole::Left => {
                 assert_eq!(datacenter, None, "{case}: it came back by itself");
@@ -283,10 +284,10 @@ fn duplicate_notice() -> Notice {
 
 fn open_data_dir(dir: &Path) -> Result<DataDir, StoreError> {
     // The previous owner may still be releasing the directory lock.
-    let bound = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + Duration::from_secs(20);
     let folder = loop {
         match Folder::open(dir) {
-            Err(StoreError::InUse { .. }) if Instant::now() < bound => thread::yield_now(),
+            Err(StoreError::InUse { .. }) if Instant::now() < deadline => thread::yield_now(),
             opened => break opened.unwrap(),
         }
     };
@@ -310,9 +311,9 @@ fn drop_without_closing(data_dir: DataDir) {
     let folder = data_dir.path().to_owned();
     drop(data_dir);
     // The store's thread holds the lock until it has seen that all handles are gone.
-    let bound = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + Duration::from_secs(20);
     while matches!(Folder::open(&folder), Err(StoreError::InUse { .. })) {
-        assert!(Instant::now() < bound, "somebody holds the store");
+        assert!(Instant::now() < deadline, "somebody holds the store");
         thread::yield_now();
     }
 }
@@ -369,7 +370,8 @@ fn clone_replica(replica: &Replica) -> Replica {
 
 type Damage = (&'static str, fn(&mut Vec<u8>, &RecordLayout));
 
-/// The kinds of corruption applied to each record.
+/// The kinds of corruption applied to each record. `layout.at` holds the offsets of the record's
+/// header, key, value and end.
 const DAMAGES: [Damage; 14] = [
     ("a bit of its length", |bytes, layout| flip_bit(bytes, layout.at[0] + 3)),
     ("a high bit of its length", |bytes, layout| flip_bit(bytes, layout.at[0])),
@@ -432,8 +434,10 @@ fn has_duplicate_record(damaged: &[u8], intact: &[u8], records: &[RecordLayout])
     let duplicate_record =
         records.iter().find(|layout| layout.about == format!("Meta({META_DUPLICATE_IDENTITY:?})"));
     duplicate_record.is_some_and(|RecordLayout { at, .. }| {
-        let same = |part: Range<usize>| damaged.get(part.clone()) == intact.get(part);
-        same(at[0]..at[2]) && (same(at[2]..at[3]) || intact.len() > at[3])
+        let [header, _key, value, end] = *at;
+        let is_intact = |part: Range<usize>| damaged.get(part.clone()) == intact.get(part);
+        let looks_torn = !is_intact(value..end) && intact.len() <= end;
+        is_intact(header..value) && !looks_torn
     })
 }
 
@@ -483,11 +487,11 @@ fn file_damage_is_repaired_or_reported_by_name() {
                     None => fs::remove_file(fixture.file_path(file)).unwrap(),
                 }
                 let case = format!("{role:?}; {file}: {case}");
-                let error_text = open_and_repair(fixture.dir.path()).map(|(data_dir, _)| {
+                let startup = open_and_repair(fixture.dir.path()).map(|(data_dir, _)| {
                     assert_eq!(data_dir.key.node_id(), fixture.node, "{case}: another node");
                     drop_without_closing(data_dir);
                 });
-                if let Err(error) = error_text {
+                if let Err(error) = startup {
                     let error_text = error.to_string();
                     assert!(error_text.contains(file), "{case}: {error_text}");
                     assert!(error_text.contains("pve-1"), "{case}: {error_text}");

@@ -181,7 +181,9 @@ impl Node {
         self.deps.store.commit(writes).await?;
         replica.committed(&outputs.commit);
 
-        self.deps.past.send_if_modified(|past| is_rejoining && past.take().is_some());
+        if is_rejoining {
+            self.deps.past.send_if_modified(|past| past.take().is_some());
+        }
         self.notice.send_replace(None);
         self.refresh_departure_notices();
         self.notices.set(NoticeTopic::Joins, None);

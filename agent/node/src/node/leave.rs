@@ -70,7 +70,9 @@ impl Node {
         let who = actor.who.clone();
         let edit = Roster::leave_edit(self.now().wall_ms);
         let replica = &membership.replica;
-        let acknowledged = replica.write_unchecked(member_path(&me), edit, actor, true).await?;
+        let wants_receipts = true;
+        let acknowledged =
+            replica.write_unchecked(member_path(&me), edit, actor, wants_receipts).await?;
         let acked_by = match &acknowledged.receipts {
             Some(receipts) => {
                 let deadline = Instant::now() + LEAVE_ACK_TIMEOUT;
@@ -83,7 +85,8 @@ impl Node {
         let datacenter = &roster.datacenter_name;
         let past =
             self.last_membership_record(&membership, format!("left {datacenter}: {who}")).await;
-        membership.stop(true).await;
+        let send_leave = true;
+        membership.stop(send_leave).await;
         self.deps.mesh.disconnect_all(CloseCode::Leaving, "this node is leaving the cluster");
 
         let is_confirmed = !acked_by.is_empty() || roster.others(me).next().is_none();
@@ -124,15 +127,15 @@ async fn changes_lost_by_leaving(membership: &Membership) -> Result<Option<Loss>
     let Membership { members, sessions, replica, .. } = membership;
     let mut reachable: Vec<NodeId> = members.reachable_members().into_iter().collect();
     reachable.shuffle(&mut rand::rng());
-    let confirmed = {
+    let is_confirmed = {
         let syncs = stream::iter(reachable.clone()).map(|member| sessions.synchronise(member));
-        let confirmed =
+        let any_synced =
             syncs.buffer_unordered(CONCURRENT_SYNCS).any(|is_synced| async move { is_synced });
-        timeout(SYNC_TIMEOUT, confirmed).await.unwrap_or(false)
+        timeout(SYNC_TIMEOUT, any_synced).await.unwrap_or(false)
     };
     let stored_elsewhere = sessions.seen_elsewhere();
     let loss =
-        replica.read(move |replica| Loss::of(replica, &reachable, confirmed, &stored_elsewhere));
+        replica.read(move |replica| Loss::of(replica, &reachable, is_confirmed, &stored_elsewhere));
     Ok(loss.await?)
 }
 

@@ -70,6 +70,7 @@ pub struct Node {
     changes: Feed<SignedChange>,
     events: Feed<FeedEvent>,
     notices: Notices,
+    /// The departure notice: why this node is no longer in its last cluster.
     notice: watch::Sender<Option<Notice>>,
     /// Set if this node is inactive because another running host has the same key. It is persisted,
     /// so that this node stays inactive after a restart even if the other host is unreachable then.
@@ -247,7 +248,8 @@ impl Node {
         self.stopping.cancel();
         let _transition = self.transition.lock().await;
         if let Some(membership) = self.membership() {
-            membership.stop(true).await;
+            let send_leave = true;
+            membership.stop(send_leave).await;
         }
         self.deps.mesh.shutdown(CloseCode::Shutdown, "the agent is shutting down").await;
         self.deps.store.close().await;

@@ -97,6 +97,7 @@ enum DataLossError {
 /// The inputs to a repair from outside the journal.
 struct RepairContext<'a> {
     key: &'a Keypair,
+    /// The `node.about` file, whose label names this node and its cluster.
     about: Option<&'a NodeInfoFile>,
     /// Whether the journal has lost its tail.
     is_behind: bool,
@@ -213,6 +214,7 @@ impl RepairContext<'_> {
         let stored_id = stored_id.and_then(|id| id.as_slice().try_into().ok()).map(DataCenterId);
         let labelled_id = self.about.and_then(|about| about.label.datacenter.as_ref());
         let labelled_id = labelled_id.map(|(datacenter, _)| *datacenter);
+        // Any record may be lost if the tail is, or if a damaged record could not be identified.
         let is_uncertain = image.damage.unnamed > 0 || self.is_behind;
 
         // The record is readable, but a later one may be lost. Check it against `node.about`.
@@ -239,7 +241,8 @@ impl RepairContext<'_> {
                 _ => Ok(Some(stored_id)),
             };
         }
-        if stored_id.is_some() || !(is_uncertain || is_meta_lost(image, META_DATACENTER)) {
+        let may_be_lost = is_uncertain || is_meta_lost(image, META_DATACENTER);
+        if stored_id.is_some() || !may_be_lost {
             return Ok(stored_id);
         }
 
@@ -279,16 +282,16 @@ impl RepairContext<'_> {
         if self.is_behind && self.about.is_some() && labelled_id.is_none() {
             return Ok(None);
         }
-        let named =
+        let labelled =
             clusters.iter().find(|cluster| Some(cluster.replica.datacenter()) == labelled_id);
         let current: Vec<_> =
             clusters.iter().filter(|cluster| cluster.roster.is_current(&me)).collect();
-        match (&current[..], named) {
+        match (&current[..], labelled) {
             ([one], _) => Ok(Some(one)),
-            ([_, ..], Some(named)) if named.roster.is_current(&me) => Ok(Some(named)),
+            ([_, ..], Some(labelled)) if labelled.roster.is_current(&me) => Ok(Some(labelled)),
             ([_, ..], _) => Err(DataLossError::CurrentCluster),
             // The node's own admission is among the lost changes.
-            ([], Some(named)) if !self.has_departed(named) => Ok(Some(named)),
+            ([], Some(labelled)) if !self.has_departed(labelled) => Ok(Some(labelled)),
             ([], None) => match (labelled_id, clusters) {
                 (Some(datacenter), _) => Err(DataLossError::ClusterData(datacenter)),
                 (None, [one]) if self.about.is_none() && !self.has_departed(one) => Ok(Some(one)),
@@ -314,6 +317,8 @@ impl RepairContext<'_> {
         let me = self.own_id();
         let label = self.about.map(|about| &about.label);
         let datacenter = cluster.replica.datacenter();
+        // A cluster's id is derived from its founder and the founding time, so this holds only if
+        // this node founded the cluster at that time.
         let is_founding_time = |at_ms: &u64| DataCenterId::founded(&me, *at_ms) == datacenter;
         if cluster.roster.current().next().is_none() && cluster.roster.member(&me).is_none() {
             let only_admission_lost = image.damage.changes.len() == 1 && image.damage.unnamed == 0;
@@ -443,9 +448,10 @@ impl RepairContext<'_> {
         let past = image.meta.get(META_PAST).and_then(|past| LastMembership::decode(past));
         let has_leftover_data =
             clusters.iter().any(|cluster| cluster.roster.member(&self.own_id()).is_some());
-        let may_be_in_gap = image.damage.unnamed > 0 && (past.is_some() || has_leftover_data);
+        let may_be_in_unreadable_region =
+            image.damage.unnamed > 0 && (past.is_some() || has_leftover_data);
         let may_have_lost_notice =
-            is_meta_lost(image, META_NOTICE) || self.is_behind || may_be_in_gap;
+            is_meta_lost(image, META_NOTICE) || self.is_behind || may_be_in_unreadable_region;
         if datacenter.is_some() {
             if is_meta_lost(image, META_NOTICE) {
                 plan.delete_meta(image, META_NOTICE);

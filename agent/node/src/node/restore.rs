@@ -75,12 +75,12 @@ impl Node {
         let membership = self.membership().ok_or(NodeError::Standalone)?;
         let key = self.deps.key.clone();
         let passphrase = passphrase.to_owned();
-        let (report, missing) = oneshot::channel();
+        let (missing_sender, missing_secrets) = oneshot::channel();
         let created_at = rfc3339(self.now().wall_ms);
         let backing_up =
             self.deps.store.back_up_transformed(self.id(), created_at, move |plain, to| {
                 backup::encrypt(plain, &key, &passphrase, to)
-                    .map(|missing| drop(report.send(missing)))
+                    .map(|missing| drop(missing_sender.send(missing)))
             });
         let file = backing_up.await?;
 
@@ -89,7 +89,7 @@ impl Node {
         let message =
             format!("{who} created an encrypted backup of {datacenter}, including its secrets");
         self.publish_event("backup", message);
-        Ok((file, missing.await.unwrap_or_default()))
+        Ok((file, missing_secrets.await.unwrap_or_default()))
     }
 
     /// Stores a chunk of the backup for [`restore`](Self::restore) at byte offset `at`. Returns the
@@ -105,7 +105,8 @@ impl Node {
         Ok(size)
     }
 
-    /// Adds a chunk to the upload, and takes the upload out of `transition`.
+    /// Adds a chunk to the upload, and takes the upload out of `transition`. A chunk at offset 0
+    /// starts a new upload.
     async fn append_backup_chunk(
         &self,
         transition: &mut TransitionState,
@@ -113,6 +114,7 @@ impl Node {
         chunk: Vec<u8>,
     ) -> Result<Upload, NodeError> {
         self.check_standalone()?;
+        // Fail now if there is no data directory to restore into.
         self.data_dir()?;
         let earlier = transition.upload.take().and_then(PendingUpload::into_upload);
         let upload = match earlier {

@@ -78,7 +78,8 @@ impl Node {
         };
         let past = self.last_membership_record(&membership, how).await;
 
-        membership.stop(false).await;
+        let send_leave = false;
+        membership.stop(send_leave).await;
         self.deps.mesh.disconnect_all(CloseCode::Leaving, "no longer a member");
         warn!("{}", notice.message);
         let reason = if removed { "removed" } else { "left" };
@@ -97,7 +98,8 @@ impl Node {
             hint: DUPLICATE_IDENTITY_HINT.into(),
             removed: false,
         };
-        membership.stop(false).await;
+        let send_leave = false;
+        membership.stop(send_leave).await;
         // Not `Leaving`, because the other host remains a member under this identity.
         self.deps.mesh.disconnect_all(CloseCode::Done, "another host has this identity");
         if let Err(error) =

@@ -71,10 +71,10 @@ impl Notices {
     /// each problem is an event.
     pub fn set_part(&self, topic: NoticeTopic, source: &'static str, state: Option<(&str, &str)>) {
         let mut parts = self.parts.lock().unwrap_or_else(PoisonError::into_inner);
-        let was_active = first_part(&parts, topic).is_some();
-        let is_new = parts.remove(&(topic, source)).is_none();
+        let was_topic_active = first_part(&parts, topic).is_some();
+        let previous_part = parts.remove(&(topic, source));
         if let Some((message, hint)) = state {
-            if is_new && was_active {
+            if previous_part.is_none() && was_topic_active {
                 self.report_newly_affected(topic, format!("{message}; {hint}"));
             }
             parts.insert((topic, source), NoticeText::new(message, hint));
@@ -164,10 +164,10 @@ impl Notices {
         }
     }
 
-    fn emit_event(&self, topic: NoticeTopic, message: String, notice: &str) {
+    fn emit_event(&self, topic: NoticeTopic, message: String, phase: &str) {
         let event = FeedEvent::local_observation(topic.kind(), &(self.name)(), message);
         let event =
-            FeedEvent { data: json!({ "notice": notice, "topic": topic.as_str() }), ..event };
+            FeedEvent { data: json!({ "notice": phase, "topic": topic.as_str() }), ..event };
         self.events.publish(event, self.clock.now().wall_ms);
     }
 }

@@ -68,7 +68,11 @@ impl DuplicateDetector {
         hello: &Hello,
         remote: SocketAddr,
     ) -> Result<(), Refusal> {
-        let Some(boot_id) = hello.boot_id().filter(|_| !hello.only_looks) else { return Ok(()) };
+        // An identity probe does not stay connected.
+        if hello.only_looks {
+            return Ok(());
+        }
+        let Some(boot_id) = hello.boot_id() else { return Ok(()) };
         let Some(known) = self.find_other_agent_process(peer, hello, boot_id, remote).await else {
             return Ok(());
         };
@@ -171,9 +175,9 @@ impl DuplicateDetector {
         // Keep this short: the peer is waiting for the response to its hello.
         let addresses = timeout(PROBE_TIMEOUT, addresses).await;
         let addresses = addresses.unwrap_or_else(|_| self.mesh.resolve_cached(&recorded));
-        let own = self.mesh.resolve_cached(&hello.addresses);
+        let callers_own = self.mesh.resolve_cached(&hello.addresses);
         let is_this_boot = status.boot.is_none_or(|boot| boot == hello.boot);
-        let others = addresses_to_probe(&addresses, is_this_boot, &own, remote);
+        let others = addresses_to_probe(&addresses, is_this_boot, &callers_own, remote);
 
         let mut probes = self.probe_addresses(peer, others);
         while let Some((at, found)) = probes.next().await {

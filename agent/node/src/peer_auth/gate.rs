@@ -115,9 +115,11 @@ impl Gate for NodeGate {
         let roster = membership.roster();
         roster.current().any(|member| {
             let advertised = member.addresses.iter().filter_map(Address::ip);
-            has_ip(advertised.chain(member.seen.iter().copied()), address)
-                || member.addresses.iter().any(|at| at.name().is_some())
-                    && has_ip(membership.mesh.resolve_cached(&member.addresses), address)
+            if has_ip(advertised.chain(member.seen.iter().copied()), address) {
+                return true;
+            }
+            let has_host_name = member.addresses.iter().any(|at| at.name().is_some());
+            has_host_name && has_ip(membership.mesh.resolve_cached(&member.addresses), address)
         })
     }
 

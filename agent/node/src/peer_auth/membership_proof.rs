@@ -38,7 +38,8 @@ pub(super) async fn merge_proof(replica: &ReplicaHandle, proof: &[ByteBuf]) {
         if !is_valid {
             continue;
         }
-        if let Err(error) = replica.merge_proof(vec![change], true).await {
+        let relay = true;
+        if let Err(error) = replica.merge_proof(vec![change], relay).await {
             return warn!(%error, "the proof of a new member could not be kept");
         }
     }

@@ -49,7 +49,8 @@ impl RejectionHandler<'_> {
             );
         }
         if roster.is_current(&peer) {
-            self.merge_evidence(changes, false).await;
+            let relay = false;
+            self.merge_evidence(changes, relay).await;
         } else if matches!(
             roster.member(&peer).map(|member| &member.standing),
             Some(MembershipState::Removed(_))
@@ -76,7 +77,8 @@ impl RejectionHandler<'_> {
         });
         let Some((admitter, departure)) = found else { return };
         if self.membership.roster().is_current(&peer) {
-            self.merge_evidence(departure, true).await;
+            let relay = true;
+            self.merge_evidence(departure, relay).await;
             let reason = MembershipRejectionReason::AdmittedBy(admitter);
             self.membership.objections.record_rejection(peer, reason);
         }
@@ -95,7 +97,8 @@ impl RejectionHandler<'_> {
             .filter(|change| change.dot.writer.node == peer && is_admission(change));
         let changes = admissions.chain(departure).collect();
         info!(peer = roster.name_of(&peer), "reports how its membership ended");
-        self.merge_evidence(changes, true).await;
+        let relay = true;
+        self.merge_evidence(changes, relay).await;
     }
 
     async fn merge_evidence(&self, changes: Vec<SignedChange>, relay: bool) {

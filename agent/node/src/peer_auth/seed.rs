@@ -151,19 +151,19 @@ impl AdmissionTransport for MeshAdmissionTransport {
             );
         }
         let status = self.membership.members.status(&member);
-        let since = status.as_ref().map(|status| status.since).unwrap_or_default();
-        let since = self.clock.now().mono.saturating_sub(since);
+        let state_changed_at = status.as_ref().map(|status| status.since).unwrap_or_default();
+        let time_in_state = self.clock.now().mono.saturating_sub(state_changed_at);
         match status.map_or(State::Unknown, |status| status.state) {
             State::Alive => return Presence::Online("it is online".into()),
             State::Suspect => return Presence::Online("it was online a moment ago".into()),
             State::Unknown => {
                 return Presence::Uncertain("this node has not had contact with it yet".into());
             }
-            State::Left if since < RESTART_MAX => {
+            State::Left if time_in_state < RESTART_MAX => {
                 return Presence::Uncertain(format!(
                     "its agent was stopped only {} ago, and a node must be offline for {} before \
                      a new host can replace it",
-                    HumanDuration(since),
+                    HumanDuration(time_in_state),
                     HumanDuration(RESTART_MAX)
                 ));
             }

@@ -274,7 +274,8 @@ impl ReplicaHandle {
     }
 
     /// Merges changes from other nodes and waits until they are on disk. Returns whether all were
-    /// accepted (see [`has_rejected`](peerage_crdt::Outputs::has_rejected)).
+    /// accepted (see [`has_rejected`](peerage_crdt::Outputs::has_rejected)). With `relay`, the new
+    /// ones are pushed on to other members.
     ///
     /// # Errors
     /// [`WriteFailure`]; anti-entropy delivers the changes again.
@@ -283,7 +284,8 @@ impl ReplicaHandle {
         changes: Vec<SignedChange>,
         relay: bool,
     ) -> Result<bool, WriteFailure> {
-        self.send_merge(changes, relay, false, None).await
+        let proof = false;
+        self.send_merge(changes, relay, proof, None).await
     }
 
     /// Like [`ReplicaHandle::merge`], for changes that a member pushed. None is accepted if this
@@ -297,7 +299,8 @@ impl ReplicaHandle {
         relay: bool,
         push: PushInfo,
     ) -> Result<bool, WriteFailure> {
-        self.send_merge(changes, relay, false, Some(push)).await
+        let proof = false;
+        self.send_merge(changes, relay, proof, Some(push)).await
     }
 
     /// Like [`ReplicaHandle::merge`], for changes that prove an admission or a departure. The
@@ -307,7 +310,8 @@ impl ReplicaHandle {
         changes: Vec<SignedChange>,
         relay: bool,
     ) -> Result<bool, WriteFailure> {
-        self.send_merge(changes, relay, true, None).await
+        let proof = true;
+        self.send_merge(changes, relay, proof, None).await
     }
 
     async fn send_merge(

@@ -66,11 +66,10 @@ impl Receipts {
         !self.lock_waiting().is_empty()
     }
 
-    /// Records that `node` has stored everything that `vector` covers, and is at the GC watermark
-    /// `floor`.
-    pub fn record_vector(&self, node: NodeId, vector: &VersionVector, floor: &GcWatermark) {
+    /// Records that `node` has stored everything that `vector` covers, and is at `gc_watermark`.
+    pub fn record_vector(&self, node: NodeId, vector: &VersionVector, gc_watermark: &GcWatermark) {
         for (dot, change) in self.lock_waiting().iter_mut() {
-            if vector.covers(dot) || floor.has_closed(&dot.writer) {
+            if vector.covers(dot) || gc_watermark.has_closed(&dot.writer) {
                 change.stored_on.insert(node);
             }
         }

@@ -57,7 +57,10 @@ impl TreeRouter {
             let targets = targets_by_root.entry(root).or_insert_with(|| {
                 match root.and_then(|root| self.children_in_tree_of(root, others)) {
                     Some(children) => tree_targets(children, active_view, rng),
-                    None => push_targets(others, active_view, rng).0,
+                    None => {
+                        let (targets, _relay) = push_targets(others, active_view, rng);
+                        targets
+                    }
                 }
             });
             for node in targets {
@@ -75,6 +78,7 @@ impl TreeRouter {
         groups.into_iter().map(|(indexes, nodes)| (nodes, select(indexes))).collect()
     }
 
+    /// Returns this node's children in the tree of `root`, or `None` if `root` has no tree.
     fn children_in_tree_of(&mut self, root: NodeId, others: &[NodeId]) -> Option<&[NodeId]> {
         if self.absent.has_changed().unwrap_or(false) {
             self.clear();

@@ -42,8 +42,8 @@ pub trait Disk: Send + Sync + 'static {
 /// The destination for changes that are durable, here or on their writer: peers and local watchers.
 pub trait Outlet: Send + 'static {
     /// Pushes changes to other nodes. With `receipt`, they confirm once they have stored them.
-    /// `floor` is the id of this node's GC watermark. Never blocks.
-    fn push(&mut self, changes: &[SignedChange], receipt: bool, floor: u64);
+    /// `gc_watermark_id` names this node's GC watermark. Never blocks.
+    fn push(&mut self, changes: &[SignedChange], receipt: bool, gc_watermark_id: u64);
 
     /// Notifies local watchers of changes.
     fn notify(&mut self, changes: &[SignedChange]);
@@ -70,7 +70,7 @@ pub struct ReplicaTask<D, O> {
     /// Changes batched for the next push.
     batch: PushBatcher,
     /// The id of the GC watermark at which the batched changes were committed.
-    batch_watermark_id: u64,
+    batch_gc_watermark_id: u64,
 }
 
 impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
@@ -97,7 +97,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             sync_limiter: Arc::default(),
             verifier: Arc::new(ChangeVerifier::new(clock)),
         };
-        let batch_watermark_id = replica.stored_gc_watermark().version().id;
+        let batch_gc_watermark_id = replica.stored_gc_watermark().version().id;
         let task = Self {
             pipeline: WritePipeline::new(replica),
             disk,
@@ -110,7 +110,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             notified_early: Vec::new(),
             pacing: Pacing::default(),
             batch: PushBatcher::default(),
-            batch_watermark_id,
+            batch_gc_watermark_id,
         };
         (task, handle)
     }
@@ -180,7 +180,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     /// Runs the group-commit delay: sends due pushes, notifies watchers of changes that need not
     /// wait for the disk, and handles more requests.
     async fn wait_for_group_commit(&mut self, request_buffer: &mut Vec<Request>) {
-        let since = self.clock.now().mono;
+        let waiting_since = self.clock.now().mono;
         loop {
             self.queue_early_forwards();
             self.push_if_due();
@@ -189,13 +189,14 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
                 self.outlet.notify(&early);
                 self.notified_early.extend(early);
             }
-            let until = self.pacing.start_time(since, self.pipeline.is_silent());
+            let commit_at = self.pacing.start_time(waiting_since, self.pipeline.is_silent());
             let now = self.clock.now().mono;
             let capacity = self.pipeline.remaining_capacity();
-            if until <= now || capacity == 0 {
+            if commit_at <= now || capacity == 0 {
                 return;
             }
-            let wait = self.batch.due().map_or(until, |due| due.min(until)).saturating_sub(now);
+            let wait =
+                self.batch.due().map_or(commit_at, |due| due.min(commit_at)).saturating_sub(now);
             match timeout(wait, self.requests.recv_many(request_buffer, capacity)).await {
                 Ok(0) => return,
                 Ok(_) => self.handle_requests(request_buffer),
@@ -214,11 +215,11 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         let mut committing = std::pin::pin!(disk.commit(commit));
         loop {
             let capacity = self.pipeline.remaining_capacity();
-            let due = self.batch.due().map(|due| due.saturating_sub(self.clock.now().mono));
+            let until_push = self.batch.due().map(|due| due.saturating_sub(self.clock.now().mono));
             tokio::select! {
                 biased;
                 outcome = &mut committing => return outcome,
-                () = sleep_or_pend(due) => self.push_batch(),
+                () = sleep_or_pend(until_push) => self.push_batch(),
                 count = self.requests.recv_many(request_buffer, capacity), if capacity > 0 => {
                     self.handle_requests(request_buffer);
                     self.queue_early_forwards();
@@ -239,6 +240,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
 
     fn handle_request(&mut self, request: Request) {
         match request {
+            // `transact` tells the pacing, once it knows whether anything is written.
             Request::Transact { .. } => {}
             Request::Merge { push: Some(PushInfo { receipt: false, .. }), .. } => {
                 self.pacing.push()
@@ -360,13 +362,13 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             true => Views::of(replica),
             false => self.views.borrow().after(replica, changed),
         };
-        let floor = replica.stored_gc_watermark().version().id;
+        let gc_watermark_id = replica.stored_gc_watermark().version().id;
 
         // Send the pending batch before publishing the new views. A member removed by this commit
         // gets only one more push after that, and that push must contain its removal.
-        if !needs_receipts.is_empty() || floor != self.batch_watermark_id {
+        if !needs_receipts.is_empty() || gc_watermark_id != self.batch_gc_watermark_id {
             self.push_batch();
-            self.batch_watermark_id = floor;
+            self.batch_gc_watermark_id = gc_watermark_id;
         }
         self.publish_views(views);
         self.batch.add(self.pipeline.replica().node_id(), push, self.clock.now().mono);
@@ -374,7 +376,8 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             self.push_if_due();
         } else {
             self.push_batch();
-            self.outlet.push(&needs_receipts, true, floor);
+            let receipt = true;
+            self.outlet.push(&needs_receipts, receipt, gc_watermark_id);
         }
 
         for reply in replies {
@@ -395,7 +398,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     /// watermark, so none are queued while a new one is being stored.
     fn queue_early_forwards(&mut self) {
         let replica = self.pipeline.replica();
-        if replica.gc_watermark().version().id == self.batch_watermark_id {
+        if replica.gc_watermark().version().id == self.batch_gc_watermark_id {
             let me = replica.node_id();
             self.batch.add(me, self.pipeline.take_early_forwards(), self.clock.now().mono);
         }
@@ -410,7 +413,8 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     fn push_batch(&mut self) {
         let changes = self.pipeline.drain_push_batch(&mut self.batch, self.clock.now().mono);
         if !changes.is_empty() {
-            self.outlet.push(&changes, false, self.batch_watermark_id);
+            let receipt = false;
+            self.outlet.push(&changes, receipt, self.batch_gc_watermark_id);
         }
     }
 
@@ -427,7 +431,9 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         // The failure is already reported as a notice and to each waiting caller.
         debug!(%cause, "a commit failed; none of its changes took effect");
         let outcome = Err(cause);
-        self.pipeline.failed().into_iter().for_each(|reply| reply(&outcome));
+        for reply in self.pipeline.failed() {
+            reply(&outcome);
+        }
         let reloaded = self.disk.reload().await;
         let reloaded = reloaded.inspect_err(|cause| error!(%cause, "the disk cannot be read"))?;
         let unreported = self.pipeline.reloaded(reloaded);
@@ -461,14 +467,14 @@ async fn sleep_or_pend(wait: Option<Duration>) {
 }
 
 fn summarize_replica(replica: &Replica) -> Progress {
-    let floor = replica.stored_gc_watermark();
+    let gc_watermark = replica.stored_gc_watermark();
     let largest_writer = replica.largest_writer();
     Progress {
         digest: replica.digest(),
         room: replica.usage(),
         writers: replica.durable_vector().len(),
         changes: replica.durable_vector().iter().map(|(_, seq)| seq).sum(),
-        cuts: floor.version().cuts,
+        cuts: gc_watermark.version().cuts,
         largest_writer,
         is_flooded: largest_writer.is_some_and(|(node, _)| replica.is_flooded_by(&node)),
         twice: replica.equivocators().clone(),
@@ -598,8 +604,9 @@ mod tests {
         })
         .await;
         assert_eq!(pushes.try_recv().unwrap().1, 1);
-        let floor = replica.read(|replica| replica.gc_watermark().version().id).await.unwrap();
-        let push = PushInfo { from: OTHER, gc_watermark_id: floor, receipt: false };
+        let gc_watermark_id =
+            replica.read(|replica| replica.gc_watermark().version().id).await.unwrap();
+        let push = PushInfo { from: OTHER, gc_watermark_id, receipt: false };
         replica.merge_pushed(Vec::new(), false, push).await.unwrap();
         write_edit(&replica, false, |_| {
             let set = [("f".parse().unwrap(), 1.into())].into();

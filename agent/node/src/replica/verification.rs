@@ -38,9 +38,9 @@ impl ReplicaHandle {
         let mut bucket = bucket.lock().await;
         let is_light_sender = self.verifier.acquire_tokens(&mut bucket, changes.len()).await;
         if is_light_sender && changes.len() <= INLINE_VERIFY_MAX {
-            let mut checked =
+            let mut signature_cache =
                 self.verifier.signature_cache.lock().unwrap_or_else(PoisonError::into_inner);
-            let new = verify_changes_cached(&changes, &mut checked)?;
+            let new = verify_changes_cached(&changes, &mut signature_cache)?;
             return Ok(VerifiedChanges {
                 dots: new.iter().map(|change| change.dot).collect(),
                 new,

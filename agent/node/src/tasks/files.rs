@@ -32,6 +32,7 @@ const OWN_CREDENTIALS: usize = 4;
 pub(super) const ALL_CLASSES: &[usize] =
     &[ACTIONS, WRITES, FAILED_SIGN_INS, SESSIONS, OWN_CREDENTIALS];
 
+/// The events' share of the space, in 32nds.
 const EVENTS_SHARE: u64 = 6;
 
 /// How many events are restored at a start.
@@ -93,11 +94,15 @@ impl Files {
 
         let mut interrupted = files.running.clone();
         // A task may have ended just before the crash.
-        for paths in files.paths().iter().filter(|_| !files.running.is_empty()) {
-            scan(&paths[..paths.len().min(2)], |ended: TaskEntry| {
-                interrupted.retain(|task| task.id != ended.id);
-                true
-            });
+        if !files.running.is_empty() {
+            for paths in files.paths() {
+                // The last append can have filled one file and begun the next.
+                let newest_two = &paths[..paths.len().min(2)];
+                scan(newest_two, |ended: TaskEntry| {
+                    interrupted.retain(|task| task.id != ended.id);
+                    true // Keep scanning.
+                });
+            }
         }
         let resumable = interrupted.extract_if(.., |task| task.checkpoint.is_some()).collect();
         interrupted.iter_mut().for_each(mark_interrupted);

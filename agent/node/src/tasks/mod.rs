@@ -134,6 +134,8 @@ struct State {
 }
 
 impl State {
+    /// Queues an ended task for writing. A full queue drops its oldest task that is not an action,
+    /// or else its oldest.
     fn end(&mut self, task: TaskEntry) {
         self.running.remove(&task.id);
         if self.pending.len() >= PENDING_MAX {
@@ -214,7 +216,8 @@ impl TaskLog {
 
     /// Begins a task. It is listed as running, and as interrupted after a crash.
     pub fn begin(&self, task: TaskRecord) -> RunningTask {
-        RunningTask::begin(self.clone(), task.into(), true)
+        let is_listed = true;
+        RunningTask::begin(self.clone(), task.into(), is_listed)
     }
 
     /// Resumes the suspended task whose checkpoint has the same key, or else begins `task`.
@@ -224,7 +227,10 @@ impl TaskLog {
             checkpoint.and_then(|checkpoint| lock(&self.0.state).take_suspended(&checkpoint.key));
         match suspended {
             Some(task) => RunningTask::resume(self.clone(), task),
-            None => RunningTask::begin(self.clone(), task, true),
+            None => {
+                let is_listed = true;
+                RunningTask::begin(self.clone(), task, is_listed)
+            }
         }
     }
 
@@ -237,7 +243,8 @@ impl TaskLog {
 
     /// Begins a task that is only recorded when it ends, which saves a synced write.
     pub fn begin_unlisted(&self, task: TaskRecord) -> RunningTask {
-        RunningTask::begin(self.clone(), task.into(), false)
+        let is_listed = false;
+        RunningTask::begin(self.clone(), task.into(), is_listed)
     }
 
     /// Records a task that took no time.
@@ -263,7 +270,8 @@ impl TaskLog {
 
     /// Like [`flush`](Self::flush), but a disk that hangs delays the caller only briefly.
     pub async fn save(&self) {
-        if self.0.past_events.get().is_some() {
+        let has_files = self.0.past_events.get().is_some();
+        if has_files {
             let _ = timeout(SAVE_TIMEOUT, self.flush()).await;
         }
     }
@@ -359,12 +367,14 @@ impl TaskLog {
         // The files have only ended tasks.
         let classes = if filter.status == Some(TaskStatus::Running) { &[] } else { classes };
         for paths in classes.iter().filter_map(|class| paths.get(*class)) {
-            let mut too_old = 0;
+            let mut too_old_in_a_row = 0;
             segments::scan_with_file_times(paths, |task: TaskEntry, file_ms| {
                 // A task from a clock that was behind says nothing about those before it.
                 let is_misdated = file_ms <= now_ms && is_in_future(file_ms, task.time_ms());
-                too_old = if add(task) || is_misdated { 0 } else { too_old + 1 };
-                too_old < OUT_OF_ORDER_MAX && !is_cancelled()
+                let older_can_match = add(task);
+                too_old_in_a_row =
+                    if older_can_match || is_misdated { 0 } else { too_old_in_a_row + 1 };
+                too_old_in_a_row < OUT_OF_ORDER_MAX && !is_cancelled()
             });
         }
         found.into_values().rev().collect()
@@ -445,6 +455,7 @@ impl TaskLog {
     }
 }
 
+/// Returns the `NUMBER` of a feed cursor `RUN-NUMBER`.
 fn event_number(id: &str) -> u64 {
     id.rsplit('-').next().and_then(|digits| digits.parse().ok()).unwrap_or(0)
 }

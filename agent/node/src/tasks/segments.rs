@@ -97,12 +97,15 @@ impl Segments {
     /// Deletes the oldest files. In case the clock is wrong, age alone never deletes the newest, and
     /// does not include a jump.
     fn prune(&mut self, now_ms: u64) {
-        let times_ms: Vec<u64> = self.files.iter().map(|file| file.0).chain([now_ms]).collect();
+        let times_ms: Vec<u64> =
+            self.files.iter().map(|(time_ms, _)| *time_ms).chain([now_ms]).collect();
         let jump = TimeJump::find(&times_ms);
         while let [(oldest_ms, _), _, ..] = self.files[..] {
             let age_ms = age_without_jump_ms(oldest_ms, now_ms, jump);
+            // A file's last entry can be up to `SEGMENT_MS_MAX` younger than the file.
             let is_expired = age_ms > self.age_ms_max + SEGMENT_MS_MAX;
-            if !is_expired && self.files.iter().map(|file| file.1).sum::<u64>() <= self.bytes_max {
+            let total_bytes: u64 = self.files.iter().map(|(_, size)| size).sum();
+            if !is_expired && total_bytes <= self.bytes_max {
                 return;
             }
             let _ = fs::remove_file(self.path(oldest_ms));

@@ -188,6 +188,7 @@ impl NodeMetaHandle {
     /// Updates the notices in this node's metadata.
     pub(super) fn share_notices(&self, active: &ActiveNotices) {
         let notices = active.to_shared();
+        // The topics are sent only if one of them differs from its kind.
         let mut topics = Vec::new();
         if active.active().any(|(topic, _)| topic.as_str() != topic.kind()) {
             topics.extend(active.active().map(|(topic, _)| topic.as_str().to_owned()));
@@ -325,6 +326,8 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
         pause.mul_f64(rand::random_range(0.75..1.25))
     }
 
+    /// Returns the table's time. It starts at [`RETENTION`], so that a record's age can be
+    /// subtracted from it.
     fn now(&self) -> Duration {
         RETENTION + self.started.elapsed()
     }
@@ -385,9 +388,9 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
 
     /// Signs an urgent update, subject to the rate limit for large clusters.
     fn sign_if_urgent(&mut self) {
-        let members =
+        let gossip_peers =
             if self.active_view.borrow().is_partial { self.table.entries() - 1 } else { 0 };
-        if self.signed_at.elapsed() >= URGENT_PER_MEMBER * members as u32
+        if self.signed_at.elapsed() >= URGENT_PER_MEMBER * gossip_peers as u32
             && self.own.borrow().is_urgent_after(&self.last_signed)
         {
             self.sign_own();
@@ -435,7 +438,8 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
         let view = self.active_view.borrow();
         let in_subset = view.alive.iter().filter(|node| self.subset.binary_search(node).is_ok());
         let partners: Vec<NodeId> = in_subset.copied().collect();
-        let is_limited = view.is_partial || (1..self.subset.len()).contains(&view.members.len());
+        let is_smaller_than_subset = (1..self.subset.len()).contains(&view.members.len());
+        let is_limited = view.is_partial || is_smaller_than_subset;
         let awaits_connection = is_limited && view.alive.is_empty();
         if partners.is_empty() && !awaits_connection { self.subset.clone() } else { partners }
     }
@@ -449,14 +453,15 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
             return successor;
         }
 
-        let silent_since = self.now().saturating_sub(SILENT_AFTER);
+        let silence_cutoff = self.now().saturating_sub(SILENT_AFTER);
         let (mut fresh, silent): (Vec<NodeId>, Vec<NodeId>) =
-            partners.iter().partition(|node| self.table.last_seen(node) > Some(silent_since));
+            partners.iter().partition(|node| self.table.last_seen(node) > Some(silence_cutoff));
         // Avoid the latest partners, but leave at least one candidate.
         let avoided_count = self.recent_partners.len().min(fresh.len().saturating_sub(1));
         let recent = &self.recent_partners[..avoided_count];
         fresh.retain(|node| !recent.contains(node));
-        if !fresh.is_empty() && (silent.is_empty() || !self.rounds.is_multiple_of(SILENT_TURN)) {
+        let is_silent_turn = !silent.is_empty() && self.rounds.is_multiple_of(SILENT_TURN);
+        if !fresh.is_empty() && !is_silent_turn {
             return fresh.choose(&mut rand::rng()).copied();
         }
 

@@ -83,18 +83,20 @@ pub struct RemovalNotifier {
 impl RemovalNotifier {
     /// Periodically dials the removed nodes for which this node is responsible.
     pub(crate) async fn run(self) {
-        let mut rounds = RemovedDialSchedule::new(Instant::now());
+        let mut schedule = RemovedDialSchedule::new(Instant::now());
         // Nodes that know of their removal: they have left the cluster or have a new identity.
         let mut informed: BTreeSet<NodeId> = BTreeSet::new();
         loop {
             sleep(CHECK_INTERVAL).await;
             let targets = self.nodes_to_dial(&informed);
-            for node in rounds.next_round(targets, Instant::now()) {
+            for node in schedule.next_round(targets, Instant::now()) {
                 // If the removed node rejects the dial,
                 // [`NodeGate`](crate::peer_auth::gate::NodeGate) records that. If it accepts, this
                 // node rejects it in turn, and it learns why when it dials back.
                 match self.mesh.connect(node).await {
-                    Err(DialError::WrongKey { is_self: false, .. }) => drop(informed.insert(node)),
+                    Err(DialError::WrongKey { is_self: false, .. }) => {
+                        informed.insert(node);
+                    }
                     Err(DialError::Refused(refusal)) if has_left_cluster(refusal.code) => {
                         informed.insert(node);
                     }

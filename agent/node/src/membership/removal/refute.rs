@@ -48,6 +48,7 @@ impl RemovalRefuter {
         {
             self.sync_with_other_members(by).await;
         }
+        // The entry is read again, because the syncs may have changed it.
         if self.read_own_roster_entry(Member::is_current) == Some(true) {
             return true;
         }
@@ -57,7 +58,8 @@ impl RemovalRefuter {
         let actor = Actor::agent();
         let objecting = Roster::refute_edit(self.clock.now().wall_ms);
         let path = member_path(&self.members.me);
-        match self.replica.write_unchecked(path, objecting, actor, false).await {
+        let wants_receipts = false;
+        match self.replica.write_unchecked(path, objecting, actor, wants_receipts).await {
             Ok(_) => {
                 info!(
                     "this node objects to its removal, which needs a second member's confirmation"
@@ -98,7 +100,8 @@ impl RemovalRefuter {
     async fn merge_removal_evidence(&self, refusal: &Refusal) {
         let evidence = verify_proof(&refusal.evidence).collect();
         let endings = filter_departure_proof(evidence, &self.members.me);
-        if let Err(error) = self.replica.merge_proof(endings, false).await {
+        let relay = false;
+        if let Err(error) = self.replica.merge_proof(endings, relay).await {
             warn!(%error, "what a member showed of this node's removal could not be kept");
         }
     }

@@ -63,8 +63,8 @@ pub(crate) async fn publish_digest(
             (HEXLOWER.decode(progress.digest.as_bytes()).ok(), change_count)
         };
         let name = views.borrow_and_update().roster.name_of(&me);
-        let start = digest.as_ref().and_then(|digest| digest.first_chunk().copied());
-        liveness.set_short_digest(start.map_or(0, u32::from_be_bytes));
+        let digest_prefix = digest.as_ref().and_then(|digest| digest.first_chunk().copied());
+        liveness.set_short_digest(digest_prefix.map_or(0, u32::from_be_bytes));
         node_meta.update(|own| {
             own.digest = digest;
             own.held = Some(change_count);

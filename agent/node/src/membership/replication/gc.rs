@@ -52,7 +52,7 @@ const CONCURRENT_REQUESTS: usize = 32;
 
 /// Maximum number of proposals per GC round. A proposal is revised and repeated if it would retire
 /// a writer id that a member still uses.
-const TRIES: usize = 4;
+const PROPOSALS_MAX: usize = 4;
 
 /// Time for which a member can be offline before a notice warns that it blocks garbage collection.
 const AWAY_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -93,16 +93,16 @@ impl GcCoordinator {
         let mut offline_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
         // Whether a full GC is pending.
         let mut is_full_gc = false;
-        let mut tries = 0;
+        let mut full_gc_attempts = 0;
         loop {
             let others = self.members.roster().others(self.members.me).count();
             let interval = GC_INTERVAL.mul_f64(1.0 + others as f64 / 100.0);
-            let wait = if is_full_gc { FULL_GC_RETRY.wait(tries) } else { interval };
+            let wait = if is_full_gc { FULL_GC_RETRY.wait(full_gc_attempts) } else { interval };
             tokio::select! {
                 () = sleep(wait.mul_f64(rand::random_range(0.9..1.1))) => {}
                 () = self.full_gc_requested.notified() => {
                     is_full_gc = true;
-                    tries = 0;
+                    full_gc_attempts = 0;
                 }
             }
 
@@ -125,9 +125,11 @@ impl GcCoordinator {
                 while outcome == GcRoundOutcome::Agreed {
                     outcome = self.run_round(&roster, is_full_gc).await;
                 }
-                is_full_gc &= outcome == GcRoundOutcome::NotYet;
+                if outcome == GcRoundOutcome::Nothing {
+                    is_full_gc = false;
+                }
             }
-            tries += 1;
+            full_gc_attempts += 1;
         }
     }
 
@@ -171,25 +173,34 @@ impl GcCoordinator {
     async fn run_round(&self, roster: &Roster, is_full_gc: bool) -> GcRoundOutcome {
         let members = gc_membership(roster);
         let mut active_writers = BTreeSet::new();
-        let Ok(before) = self.replica.read(|replica| replica.durable_vector().clone()).await else {
+        let Ok(durable_before_delay) =
+            self.replica.read(|replica| replica.durable_vector().clone()).await
+        else {
             return GcRoundOutcome::Nothing;
         };
         sleep(PROPAGATION_DELAY).await;
-        for _ in 0..TRIES {
+        for _ in 0..PROPOSALS_MAX {
             let round_members = members.clone();
             let writers_in_use = active_writers.clone();
             let now = self.clock.now();
-            let before = before.clone();
+            let durable_before_delay = durable_before_delay.clone();
             let proposing = self.replica.read(move |replica| {
-                let is_stored =
+                let is_watermark_stored =
                     replica.gc_watermark().version() == replica.stored_gc_watermark().version();
-                let proposal =
-                    replica.propose_gc(&round_members, &before, &writers_in_use, is_full_gc, now);
-                (is_stored, proposal)
+                let proposal = replica.propose_gc(
+                    &round_members,
+                    &durable_before_delay,
+                    &writers_in_use,
+                    is_full_gc,
+                    now,
+                );
+                (is_watermark_stored, proposal)
             });
             let proposal = match proposing.await {
                 Ok((_, Some(proposal))) => proposal,
-                Ok((false, None)) => return GcRoundOutcome::NotYet,
+                Ok((is_watermark_stored, None)) if !is_watermark_stored => {
+                    return GcRoundOutcome::NotYet;
+                }
                 _ => return GcRoundOutcome::Nothing,
             };
             match self.collect_acks(&members, &proposal).await {

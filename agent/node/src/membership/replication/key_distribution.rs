@@ -23,11 +23,16 @@ const HOLDER_STAGGER: Duration = Duration::from_millis(700);
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Delay before a failed write is retried.
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Pause between two batches of [`WRAPPED_AT_ONCE`] keys.
 const BATCH_PAUSE: Duration = Duration::from_millis(100);
 
 /// Maximum number of keys that are encrypted for other members in one batch.
 const WRAPPED_AT_ONCE: usize = 64;
+
+/// The writes of this module do not ask the other members for receipts.
+const WANTS_RECEIPTS: bool = false;
 
 /// Distributes keys until the membership ends.
 pub(crate) async fn distribute_secret_keys(members: Members, replica: ReplicaHandle) {
@@ -38,12 +43,12 @@ pub(crate) async fn distribute_secret_keys(members: Members, replica: ReplicaHan
     loop {
         views.mark_unchanged();
         // Rate-limit republishing, in case another node keeps overwriting the key.
-        if published_at.is_none_or(|at: Instant| at.elapsed() >= RETRY) {
+        if published_at.is_none_or(|at: Instant| at.elapsed() >= RETRY_DELAY) {
             match publish_sealing_key(&members, &replica).await {
                 Ok(true) => published_at = Some(Instant::now()),
                 Ok(false) => {}
                 Err(()) => {
-                    sleep(RETRY).await;
+                    sleep(RETRY_DELAY).await;
                     continue;
                 }
             }
@@ -52,10 +57,10 @@ pub(crate) async fn distribute_secret_keys(members: Members, replica: ReplicaHan
             repaired_at = Some(Instant::now());
             run_key_repair(&replica).await;
         }
-        let next = share_due_keys(&members, &replica, &mut missing_since).await;
+        let until_next_check = share_due_keys(&members, &replica, &mut missing_since).await;
         tokio::select! {
             changed = views.changed() => if changed.is_err() { return },
-            () = sleep(next) => {}
+            () = sleep(until_next_check) => {}
         }
     }
 }
@@ -65,11 +70,12 @@ pub(crate) async fn distribute_secret_keys(members: Members, replica: ReplicaHan
 /// the write failed.
 async fn publish_sealing_key(members: &Members, replica: &ReplicaHandle) -> Result<bool, ()> {
     let me = members.me;
-    let transaction = replica.transact(Actor::agent(), false, move |replica, views| {
+    let transaction = replica.transact(Actor::agent(), WANTS_RECEIPTS, move |replica, views| {
         let key = replica.keyring().own().public();
         let own = views.roster.member(&me);
         let lacks_key = own.is_some_and(|own| own.is_current() && own.sealing != Some(key));
         if !lacks_key || !has_secrets(replica) {
+            // Nothing to write: this aborts the transaction, and is not a failure.
             return Err(());
         }
         Ok(((), vec![(member_path(&me), sealing_key_edit(key, rand::random()))]))
@@ -117,9 +123,9 @@ async fn share_due_keys(
 
     let wraps: BTreeSet<Wrap> = ready.iter().map(|(wrap, _)| *wrap).take(WRAPPED_AT_ONCE).collect();
     if !wraps.is_empty() {
-        // Failed keys are retried later, after the others.
         let is_written = write_wrapped_keys(members, replica, &wraps).await;
         if !is_written {
+            // A start time in the future retries these keys later, after the others.
             missing_since.extend(wraps.iter().map(|wrap| (*wrap, now + CHECK_INTERVAL)));
         }
         if ready.len() > wraps.len() {
@@ -150,7 +156,7 @@ async fn write_wrapped_keys(
     let wrapped = edits.values().map(|edit| edit.set.len()).sum::<usize>();
     let mut all_written = wrapped == expected_count;
     for (path, edit) in edits {
-        let written = replica.write(path, edit, Actor::agent(), false).await;
+        let written = replica.write(path, edit, Actor::agent(), WANTS_RECEIPTS).await;
         if let Err(error) = written {
             debug!(%error, "a member does not get the keys of secrets yet");
             all_written = false;
@@ -161,7 +167,7 @@ async fn write_wrapped_keys(
 
 /// Repairs this node's own keys if another member has overwritten them.
 async fn run_key_repair(replica: &ReplicaHandle) {
-    let transaction = replica.transact(Actor::agent(), false, move |replica, _| {
+    let transaction = replica.transact(Actor::agent(), WANTS_RECEIPTS, move |replica, _| {
         let edits = repair_own_keys(replica, &mut rand::rng());
         if edits.is_empty() { Err(()) } else { Ok(((), edits)) }
     });

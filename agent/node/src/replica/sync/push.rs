@@ -62,30 +62,34 @@ impl<B: Outbox> Pusher<B> {
         Self { router: Some(router), ..self }
     }
 
-    /// Queues changes for this node's push targets. `watermark_id` names this node's GC watermark.
-    pub fn push(&mut self, changes: &[SignedChange], receipt: bool, watermark_id: u64) {
+    /// Queues changes for this node's push targets. With `receipt`, they are asked to confirm that
+    /// they have stored them. `gc_watermark_id` names this node's GC watermark.
+    pub fn push(&mut self, changes: &[SignedChange], receipt: bool, gc_watermark_id: u64) {
         let mut departed = Vec::new();
         if self.views.has_changed().unwrap_or(false) {
             let roster = &self.views.borrow_and_update().roster;
-            let now = roster.others(self.me).collect();
+            let current_others = roster.others(self.me).collect();
+            let previous_others = std::mem::replace(&mut self.others, current_others);
+            if previous_others != self.others
+                && let Some(router) = &mut self.router
+            {
+                router.clear();
+            }
             // Also send to nodes that just left or were removed, so that they learn that their
             // membership ended.
-            departed = std::mem::replace(&mut self.others, now);
-            if departed != self.others {
-                self.router.iter_mut().for_each(TreeRouter::clear);
-            }
-            departed.retain(|node| !roster.is_current(node));
+            departed.extend(previous_others.into_iter().filter(|node| !roster.is_current(node)));
         }
 
         let active_view = self.active_view.borrow();
         let uses_trees = active_view.is_partial && !receipt;
-        if let Some(router) = self.router.as_mut().filter(|_| uses_trees) {
+        if uses_trees && let Some(router) = &mut self.router {
+            let relay = true;
             for (recipients, changes) in
                 router.route(changes, &self.others, &active_view, &mut self.rng)
             {
-                self.send(&recipients, &changes, true, receipt, watermark_id);
+                self.send(&recipients, &changes, relay, receipt, gc_watermark_id);
             }
-            return self.send(&departed, changes, true, receipt, watermark_id);
+            return self.send(&departed, changes, relay, receipt, gc_watermark_id);
         }
         // If receipts are needed, send to every member directly: members do not forward changes
         // that they already know, and forwarded changes do not request a receipt.
@@ -94,22 +98,24 @@ impl<B: Outbox> Pusher<B> {
             false => push_targets(&self.others, &active_view, &mut self.rng),
         };
         recipients.extend(departed);
-        self.send(&recipients, changes, relay, receipt, watermark_id);
+        self.send(&recipients, changes, relay, receipt, gc_watermark_id);
     }
 
+    /// Queues `changes` for each recipient. With `relay`, the recipients forward them.
     fn send(
         &self,
         recipients: &[NodeId],
         changes: &[SignedChange],
         relay: bool,
         receipt: bool,
-        watermark_id: u64,
+        gc_watermark_id: u64,
     ) {
         if recipients.is_empty() {
             return;
         }
         for changes in chunks(changes) {
-            let frame = PushFrame::Changes { changes, relay, receipt, floor: watermark_id };
+            // `floor` is the frame's name for the GC watermark id.
+            let frame = PushFrame::Changes { changes, relay, receipt, floor: gc_watermark_id };
             let frame = Bytes::from(frame.encode());
             for node in recipients {
                 self.outbox.enqueue(*node, frame.clone());
@@ -132,7 +138,7 @@ pub async fn handle_push<B: Outbox>(
 ) -> Result<(), SyncError> {
     match PushFrame::decode(frame)? {
         PushFrame::Receipt(dots) => receipts.record(from, dots),
-        PushFrame::Changes { changes, relay, receipt, floor: watermark_id } => {
+        PushFrame::Changes { changes, relay, receipt, floor: gc_watermark_id } => {
             let VerifiedChanges { dots, new } = replica.verify_new_changes(from, changes).await?;
             let mut receipts_owed: BTreeMap<NodeId, Vec<Dot>> = BTreeMap::new();
             for dot in dots.iter().filter(|_| receipt) {
@@ -144,21 +150,27 @@ pub async fn handle_push<B: Outbox>(
                 }
             }
 
-            let push = PushInfo { from, gc_watermark_id: watermark_id, receipt };
-            if !replica.merge_pushed(new.clone(), relay, push).await? {
+            let push = PushInfo { from, gc_watermark_id, receipt };
+            let is_stored_at_once = replica.merge_pushed(new.clone(), relay, push).await?;
+            if !is_stored_at_once {
                 // The push may have overtaken the sender's watermark or a dependency. Wait for the
                 // watermark and merge again. If a receipt is owed, also wait for the dependencies.
+                // If that fails, send no receipt; anti-entropy will deliver the missing changes.
                 let has_watermark = wait_briefly_for(replica, move |replica| {
-                    replica.stored_gc_watermark().descends_from(watermark_id)
-                });
-                let all_durable = wait_briefly_for(replica, move |replica| {
-                    dots.iter().all(|dot| replica.is_durable(dot))
-                });
-                let is_stored = has_watermark.await
-                    && (replica.merge_pushed(new, relay, push).await?
-                        || !receipts_owed.is_empty() && all_durable.await);
+                    replica.stored_gc_watermark().descends_from(gc_watermark_id)
+                })
+                .await;
+                if !has_watermark {
+                    return Ok(());
+                }
+                let mut is_stored = replica.merge_pushed(new, relay, push).await?;
+                if !is_stored && !receipts_owed.is_empty() {
+                    is_stored = wait_briefly_for(replica, move |replica| {
+                        dots.iter().all(|dot| replica.is_durable(dot))
+                    })
+                    .await;
+                }
                 if !is_stored {
-                    // Send no receipt yet; anti-entropy will deliver the missing changes.
                     return Ok(());
                 }
             }

@@ -80,6 +80,7 @@ where
     let mut ours = local_summary(replica).await?;
     let mut theirs = exchange_summaries(&mut send, &mut recv, &ours).await?;
     let mut has_lost_changes = false;
+    // A summary's `floor` is the version of its node's GC watermark.
     if ours.floor != theirs.floor {
         has_lost_changes = exchange_gc_certificates(&mut send, &mut recv, replica).await?;
         ours = local_summary(replica).await?;
@@ -119,9 +120,9 @@ where
     // The sending half ends with the version vector that the receiving half has stored.
     let (stored_tx, stored_rx) = tokio::sync::oneshot::channel::<VersionVector>();
     let sending = async {
-        let watermark = ours.floor;
+        let announced_watermark = ours.floor;
         let outgoing = replica.read(move |replica| {
-            if replica.stored_gc_watermark().version() != watermark {
+            if replica.stored_gc_watermark().version() != announced_watermark {
                 return Err(SyncError::WatermarkMoved);
             }
             if peer_resyncs {
@@ -153,9 +154,12 @@ where
         Ok::<_, SyncError>(changes.len())
     };
     let receiving = async {
-        let received = match resyncs {
-            true => (receive_snapshot(peer, &mut recv, replica).await?, true),
-            false => receive_changes(peer, &mut recv, replica).await?,
+        let (received, claims_more) = if resyncs {
+            let claims_more = false;
+            (receive_snapshot(peer, &mut recv, replica).await?, claims_more)
+        } else {
+            let (received, is_proven) = receive_changes(peer, &mut recv, replica).await?;
+            (received, !is_proven)
         };
         let stored = replica.read(|replica| replica.durable_vector().clone()).await?;
         let _ = stored_tx.send(stored);
@@ -164,15 +168,15 @@ where
         let read_timeout = if peer_resyncs { RESYNC_TIMEOUT } else { FRAME_TIMEOUT };
         match read_sync_frame_with_timeout(&mut recv, read_timeout).await? {
             SyncFrame::Kept(vector) => {
-                let floor = replica.read(|replica| replica.shared_gc_watermark()).await?;
-                receipts.record_vector(peer, &vector, &floor);
+                let watermark = replica.read(|replica| replica.shared_gc_watermark()).await?;
+                receipts.record_vector(peer, &vector, &watermark);
             }
             _ => return Err(SyncError::Peer("sent data after the end of the session")),
         }
-        Ok(received)
+        Ok((received, claims_more))
     };
-    let (sent, (received, is_proven)) = tokio::try_join!(sending, receiving)?;
-    Ok(SessionReport { sent, received, resynced: resyncs, claims_more: !is_proven })
+    let (sent, (received, claims_more)) = tokio::try_join!(sending, receiving)?;
+    Ok(SessionReport { sent, received, resynced: resyncs, claims_more })
 }
 
 /// Exchanges the certificates of recent GC rounds, and applies the peer's. Returns whether they
@@ -242,7 +246,7 @@ async fn receive_snapshot<R: AsyncRead + Unpin>(
     replica: &ReplicaHandle,
 ) -> Result<usize, SyncError> {
     let mut changes = Vec::new();
-    let mut floor = Vec::new();
+    let mut encoded_watermark = Vec::new();
     let mut bytes = 0;
     let ProvenVector { vector, tallies } = loop {
         match read_sync_frame(recv).await? {
@@ -252,7 +256,7 @@ async fn receive_snapshot<R: AsyncRead + Unpin>(
             }
             SyncFrame::Floor(part) => {
                 bytes += part.len();
-                floor.extend_from_slice(&part);
+                encoded_watermark.extend_from_slice(&part);
             }
             SyncFrame::Done(peer_vector) => break peer_vector,
             _ => return Err(SyncError::Peer("sent an unexpected frame")),
@@ -262,7 +266,7 @@ async fn receive_snapshot<R: AsyncRead + Unpin>(
         }
     };
     let received = changes.len();
-    let floor = GcWatermark::decode(&floor)?;
+    let floor = GcWatermark::decode(&encoded_watermark)?;
     let snapshot = ReplicaSnapshot { changes, vector: vector.clone(), tallies, floor };
     if !snapshot.is_complete() {
         return Err(SyncError::IncompleteChange);
@@ -272,8 +276,10 @@ async fn receive_snapshot<R: AsyncRead + Unpin>(
     // advanced this node as far, and the peer must then not assume that this node has its changes.
     let has_all = replica.read(move |replica| {
         let durable = replica.durable_vector();
-        let floor = replica.stored_gc_watermark();
-        vector.iter().all(|(writer, seq)| durable.seen(writer) >= *seq || floor.has_closed(writer))
+        let watermark = replica.stored_gc_watermark();
+        vector
+            .iter()
+            .all(|(writer, seq)| durable.seen(writer) >= *seq || watermark.has_closed(writer))
     });
     if has_all.await? { Ok(received) } else { Err(SyncError::WatermarkMoved) }
 }
@@ -308,7 +314,8 @@ async fn receive_changes<R: AsyncRead + Unpin>(
     let (received, peer_vector) = read?;
     // Retry the deferred changes. All their dependencies have arrived by now, unless the peer
     // omitted them.
-    if !deferred.is_empty() && !replica.merge(deferred, false).await? {
+    let relay = false;
+    if !deferred.is_empty() && !replica.merge(deferred, relay).await? {
         return Err(SyncError::IncompleteChange);
     }
     // Leave out the writers whose changes were rejected for exceeding the quota. Those changes must
@@ -339,7 +346,8 @@ async fn merge_frames(
     let mut frames_ready = Vec::new();
     while frames.recv_many(&mut frames_ready, FRAMES_AHEAD).await > 0 {
         let changes = Vec::from_iter(frames_ready.drain(..).flatten());
-        if changes.is_empty() || replica.merge(changes.clone(), false).await? {
+        let relay = false;
+        if changes.is_empty() || replica.merge(changes.clone(), relay).await? {
             continue;
         }
         let partitioned = replica.query_durable_state(move |replica| {

@@ -106,7 +106,8 @@ impl MembershipRejections {
         let is_member = self.members.roster().is_current(&by);
         let is_void_admission =
             matches!(self.table.reason(&by), Some(MembershipRejectionReason::AdmittedBy(_)));
-        if is_member != is_void_admission || self.mesh.is_connected(by) {
+        let still_matters = if is_void_admission { is_member } else { !is_member };
+        if !still_matters || self.mesh.is_connected(by) {
             return true;
         }
         match self.mesh.connect(by).await {

@@ -34,14 +34,14 @@ pub(super) struct RejectionTable(Mutex<BTreeMap<NodeId, RejectionEntry>>);
 #[derive(Debug, Clone, Copy)]
 struct RejectionEntry {
     reason: MembershipRejectionReason,
-    since: Instant,
-    last: Instant,
+    first_seen: Instant,
+    last_seen: Instant,
     is_reported: bool,
 }
 
 impl RejectionEntry {
     fn is_persistent(&self) -> bool {
-        self.last - self.since >= REPORT_AFTER
+        self.last_seen - self.first_seen >= REPORT_AFTER
     }
 }
 
@@ -52,12 +52,13 @@ impl RejectionTable {
         let mut entries = self.lock();
         if let Some(entry) = entries.get_mut(&by) {
             entry.reason = reason;
-            entry.last = now;
+            entry.last_seen = now;
             return false;
         }
         let has_capacity = entries.len() < REJECTIONS_MAX;
         if has_capacity {
-            let entry = RejectionEntry { reason, since: now, last: now, is_reported: false };
+            let entry =
+                RejectionEntry { reason, first_seen: now, last_seen: now, is_reported: false };
             entries.insert(by, entry);
         }
         has_capacity
