@@ -37,7 +37,8 @@ impl SignIn {
         let link = account.and_then(|account| realms.link(&account.id));
         let has_password =
             account.is_some_and(|account| account.password.is_some() || account.password_contested);
-        if link.is_none() && has_password {
+        let is_local_user = link.is_none() && has_password;
+        if is_local_user {
             return None;
         }
 
@@ -59,6 +60,7 @@ impl SignIn {
     }
 
     /// Signs a user in with the password in a directory, and with a TOTP code if one is configured.
+    /// `name` is the user name as entered, from which [`Self::directory_for`] has derived `query`.
     pub(super) async fn by_directory(
         &self,
         (realm, query): (&Arc<Realm>, UserQuery<'_>),
@@ -69,12 +71,13 @@ impl SignIn {
     ) -> Result<IssuedTicket, SignInError> {
         let state = self.realms().state(realm);
         let source = Source::from(client.address);
-        // A login that ends in the realm's suffix has two spellings, which share one limit.
-        let key = match realm.login_in(name) {
+        // A login that itself ends in the realm's suffix has two spellings, `a@realm` and
+        // `a@realm@realm`, which share one limit.
+        let rate_limit_key = match realm.login_in(name) {
             Some(login) if realm.login_in(login).is_some() => login,
             _ => name,
         };
-        let attempt = lock(&state.attempts).begin(key, source, self.now().mono)?;
+        let attempt = lock(&state.attempts).begin(rate_limit_key, source, self.now().mono)?;
 
         let identity = match self.ask_directory(realm, query, password).await {
             PasswordCheck::Accepted(identity) => identity,

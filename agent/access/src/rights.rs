@@ -41,6 +41,7 @@ struct HostUsers {
 #[derive(Debug)]
 struct CachedGroupFile {
     host: Arc<Host>,
+    /// `None` if the file must be read again on the next check.
     file: Option<FileVersion>,
 }
 
@@ -49,6 +50,7 @@ struct CachedGroupFile {
 struct FileVersion {
     inode: u64,
     bytes: u64,
+    /// The ctime, in seconds and nanoseconds.
     changed: (i64, i64),
 }
 
@@ -92,16 +94,16 @@ impl HostUsers {
 
     /// Returns the current group membership, and rereads the file if it has changed.
     fn current_membership(&self) -> Arc<Host> {
-        let mut entry = lock(&self.cache);
+        let mut cache = lock(&self.cache);
         let file = FileVersion::from_path(&self.groups).ok();
-        match &*entry {
+        match &*cache {
             Some(entry) if entry.file.is_some() && entry.file == file => entry.host.clone(),
             _ => {
                 let host = Arc::new(self.read_group_file());
                 // Do not cache a file that changed just now, because another change within the same
                 // clock tick would not alter its ctime.
                 let file = file.filter(FileVersion::is_cacheable);
-                *entry = Some(CachedGroupFile { host: host.clone(), file });
+                *cache = Some(CachedGroupFile { host: host.clone(), file });
                 host
             }
         }
@@ -150,6 +152,7 @@ struct GroupEntry {
 impl GroupEntry {
     fn find_by_name(text: &str, name: &str) -> Option<Self> {
         text.lines().find_map(|line| {
+            // The fields are `name:password:GID:members`.
             let mut fields = line.split(':');
             if fields.next()? != name {
                 return None;

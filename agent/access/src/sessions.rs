@@ -37,6 +37,13 @@ pub struct SessionRecord {
     pub used_ms: u64,
 }
 
+impl SessionRecord {
+    fn is_active_at(&self, now_ms: u64) -> bool {
+        let expiry_ms = self.ticket.times.idle_ms();
+        now_ms < expiry_ms
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     records: BTreeMap<SessionId, SessionRecord>,
@@ -64,7 +71,7 @@ impl Sessions {
             return;
         }
         if self.records.len() >= SESSIONS_MAX {
-            self.records.retain(|_, record| now_ms < record.ticket.times.idle_ms());
+            self.records.retain(|_, record| record.is_active_at(now_ms));
         }
         if self.records.len() >= SESSIONS_MAX {
             self.evict_one();
@@ -98,7 +105,7 @@ impl Sessions {
 
     /// Returns the sessions that have not expired, most recently used first.
     pub(super) fn active_sessions(&self, now_ms: u64) -> Vec<SessionRecord> {
-        let active = self.records.values().filter(|record| now_ms < record.ticket.times.idle_ms());
+        let active = self.records.values().filter(|record| record.is_active_at(now_ms));
         let mut active: Vec<SessionRecord> = active.cloned().collect();
         active.sort_by_key(|record| Reverse(record.used_ms));
         active

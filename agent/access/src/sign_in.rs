@@ -151,8 +151,9 @@ impl SignIn {
         // required, a correct password alone still counts, because the difference would reveal it
         // to someone guessing passwords.
         let needs_code = account.is_some_and(|account| account.codes.is_some());
-        let is_refunded = verified.is_err() || (verified == Ok(true) && !needs_code);
-        let unrefunded = if is_refunded {
+        let is_overloaded = verified.is_err();
+        let is_fully_verified = verified == Ok(true) && !needs_code;
+        let unrefunded = if is_overloaded || is_fully_verified {
             self.refund(attempt);
             None
         } else {
@@ -364,7 +365,7 @@ impl SignIn {
             if uses.insert(token, hour) == Some(hour) {
                 return;
             }
-            uses.retain(|_, at| *at == hour);
+            uses.retain(|_, use_hour| *use_hour == hour);
             while uses.len() > USES_MAX {
                 uses.pop_first();
             }
@@ -373,7 +374,8 @@ impl SignIn {
         spawn(async move {
             let actor = Actor { who: "the agent".into(), via: "agent".into() };
             let path = Subject::Token(token).path();
-            if let Err(error) = membership.replica.write(path, edit, actor, false).await {
+            let wants_receipt = false;
+            if let Err(error) = membership.replica.write(path, edit, actor, wants_receipt).await {
                 debug!(%error, "the use of a token is not recorded");
             }
         });
@@ -403,7 +405,7 @@ impl SignIn {
         let access = state.rights.policy().access;
         let directory =
             access.realms().of_user(&account.id).filter(|realm| realm.kind.is_directory());
-        let is_right = match directory.zip(access.realms().link(&account.id)) {
+        let verified = match directory.zip(access.realms().link(&account.id)) {
             Some((realm, link)) => {
                 match self.ask_directory(realm, UserQuery::Subject(&link.subject), &password).await
                 {
@@ -418,9 +420,10 @@ impl SignIn {
             }
             None => state.passwords.verify_password(password, account.password.clone()).await,
         };
-        if is_right != Ok(false) {
+        // The password is right, or the hash pool was too overloaded to check it.
+        if verified != Ok(false) {
             self.refund(attempt);
-            return is_right.map(|_| ()).map_err(SignInError::from);
+            return verified.map(|_| ()).map_err(SignInError::from);
         }
         let why = "a wrong password was entered in an open session of this user";
         self.report_failure(Some(account), None, why);

@@ -31,7 +31,7 @@ pub(super) async fn verify_and_consume_code(
     if code.is_empty() {
         return Err(TotpError::Rejected("no TOTP code was entered"));
     }
-    let Some(sealed) = codes.key.clone() else {
+    let Some(sealed_key) = codes.key.clone() else {
         return Err(TotpError::Rejected(
             "two different TOTP keys were set during a network partition, so neither works until \
              one is set again",
@@ -43,14 +43,14 @@ pub(super) async fn verify_and_consume_code(
 
     // Verify the code.
     let key_path = path.clone();
-    let opened = replica
-        .read(move |replica| replica.open(&key_path, &TotpState::key_field(), &sealed))
+    let decrypted = replica
+        .read(move |replica| replica.open(&key_path, &TotpState::key_field(), &sealed_key))
         .await
         .map_err(|error| TotpError::Unavailable(error.to_string()))?;
-    let key = opened.as_ref().ok().and_then(|key| TotpKey::read(key.as_str()?));
+    let key = decrypted.as_ref().ok().and_then(|key| TotpKey::read(key.as_str()?));
     let matched = codes.find(&user, key.as_ref(), code, node.now().wall_ms);
     let Some(matched) = matched else {
-        return Err(match opened {
+        return Err(match decrypted {
             Err(DecryptError::NoKey(_)) => TotpError::Unavailable(format!(
                 "this node cannot verify TOTP codes yet: try another node or a recovery code; if \
                  no node can, run `peerage user totp {} --off` on a host",
@@ -65,7 +65,8 @@ pub(super) async fn verify_and_consume_code(
     let claimed = matched.clone();
     let stored_claim_id = claim_id.clone();
     let actor = Actor { who: account.name.shown.clone(), via: "sign-in".into() };
-    let claiming = replica.transact(actor, true, move |_, views| {
+    let wants_receipt = true;
+    let claiming = replica.transact(actor, wants_receipt, move |_, views| {
         let account = views.access.account(&user);
         let codes = account.and_then(|account| account.codes.as_ref());
         let codes = codes.filter(|codes| codes.is_unused(&claimed)).ok_or(())?;

@@ -78,10 +78,10 @@ impl CheckpointStore {
         }
         Replacement::new(file).mode(0o666).write(text)?;
         let mut unsaved = lock(&self.unsaved);
-        match unsaved.get(file).map(|latest| Arc::ptr_eq(latest, text)) {
-            Some(true) => drop(unsaved.remove(file)),
+        match unsaved.get(file) {
+            Some(latest) if Arc::ptr_eq(latest, text) => drop(unsaved.remove(file)),
             // The successor's write is waiting for the lock.
-            Some(false) => {}
+            Some(_) => {}
             // The consumer was deleted during the write, when `retain` could not see the file yet.
             None => {
                 drop(unsaved);
@@ -140,7 +140,8 @@ impl CheckpointStore {
     /// Runs `change` once no other thread changes this file. It blocks.
     fn with_file_lock<T>(&self, file: &std::path::Path, change: impl FnOnce() -> T) -> T {
         let mut locks = lock(&self.file_locks);
-        locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+        // Drop the locks that no thread holds or waits for.
+        locks.retain(|_, file_lock| Arc::strong_count(file_lock) > 1);
         let file_lock = locks.entry(file.to_owned()).or_default().clone();
         drop(locks);
         let _guard = lock(&file_lock);

@@ -352,6 +352,7 @@ impl Consumer {
                 Some(interval) if !matches!(self.status(), ConsumerStatus::Off(_)) => interval,
                 _ => Duration::MAX,
             };
+            // `is_due` is false for a run that only the period or a drift has caused.
             let is_due = tokio::select! {
                 biased;
                 waited = timeout(period, self.wait_until_due()) => waited.is_ok(),
@@ -384,7 +385,8 @@ impl Consumer {
 
             // Retries and periodic checks are only recorded if their result differs.
             let error = result.as_ref().err().map(ToString::to_string);
-            let is_news = (is_due && error.is_none()) || error != last_error;
+            let has_applied_change = is_due && error.is_none();
+            let is_news = has_applied_change || error != last_error;
             match (&last_error, &error) {
                 // The error is left out, because it can quote a command's output.
                 (None, Some(_)) => info!(path = %self.path, "applying the settings has failed"),
@@ -424,7 +426,8 @@ impl Consumer {
         }
     }
 
-    /// Begins the task for a consumer that changes the host. A hook records its own runs.
+    /// Begins the task for a consumer that changes the host. A hook records its own runs. Unless
+    /// `is_listed`, the task is only recorded when it ends.
     fn begin_task(
         &self,
         kind: &ConsumerKind,
@@ -462,11 +465,11 @@ impl Consumer {
     /// Updates the status. A failed or disabled consumer keeps that status while it runs.
     fn set_status(&self, new: ConsumerStatus, context: &ApplyContext) {
         let mut status = lock(&self.status);
-        let stays = matches!(
+        let keeps_status = matches!(
             (&*status, &new),
             (ConsumerStatus::Failed(_) | ConsumerStatus::Off(_), ConsumerStatus::Running)
         );
-        if !stays && *status != new {
+        if !keeps_status && *status != new {
             *status = new;
             context.changed.notify_one();
         }

@@ -191,7 +191,7 @@ impl Consumers {
         // Poll the feed's counter and read changes in batches. This runs on every node, so it
         // avoids the cost of a task that forwards them one by one.
         let mut feed_count = feed.watch_count();
-        let mut position = feed.count();
+        let mut feed_position = feed.count();
         let context = Arc::new(ApplyContext {
             membership: membership.clone(),
             helper: sender.helper.clone(),
@@ -254,9 +254,9 @@ impl Consumers {
                     allowlist_times = new_times;
                 }
             }
-            if dirty.all || position < feed.count() {
+            if dirty.all || feed_position < feed.count() {
                 sleep(BATCH_DELAY).await;
-                dirty.add_changes_since(feed, &mut position);
+                dirty.add_changes_since(feed, &mut feed_position);
             }
         }
     }
@@ -301,17 +301,18 @@ impl Consumers {
         let networks = running.values().filter_map(|entry| entry.consumer.as_network());
         let removed_bridge =
             networks.flat_map(|network| network.paths_with_detached_guests()).next();
-        let detached = removed_bridge.map(|path| {
+        let detached_notice = removed_bridge.map(|path| {
             let message = format!(
                 "guests have no network, because {path} was removed while they were attached"
             );
             (message, format!("`peerage settings status {path}` shows what to do"))
         });
 
-        let notices = failure_notice(&failing).into_iter().chain(detached);
-        let state = notices.reduce(|(what, hint), (more, _)| (format!("{what}; {more}"), hint));
-        let state = state.as_ref().map(|(what, hint)| (what.as_str(), hint.as_str()));
-        node.notices().set_part(NoticeTopic::Consumers, "consumers", state);
+        // The messages are joined, and the first hint is kept.
+        let notices = failure_notice(&failing).into_iter().chain(detached_notice);
+        let joined = notices.reduce(|(what, hint), (more, _)| (format!("{what}; {more}"), hint));
+        let notice = joined.as_ref().map(|(what, hint)| (what.as_str(), hint.as_str()));
+        node.notices().set_part(NoticeTopic::Consumers, "consumers", notice);
 
         // The first failures are reported by the notice itself.
         if !before.is_empty()

@@ -36,6 +36,9 @@ const CREDENTIALS: &str = "credentials/";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
+const BIND_RETRY_DELAY: Duration = Duration::from_secs(10);
+
+const ROOT_UID: u32 = 0;
 
 /// Maximum number of systemd units whose credential requests are tracked. It is capped because
 /// transient units keep getting new names.
@@ -128,7 +131,7 @@ pub(super) async fn serve_credentials(socket: PathBuf, node: Arc<Node>, units: C
                 warn!("units get no secrets: cannot listen on {}: {error}", socket.display())
             }
         }
-        sleep(10 * ACCEPT_RETRY_DELAY).await;
+        sleep(BIND_RETRY_DELAY).await;
     };
     loop {
         match listener.accept().await {
@@ -149,7 +152,8 @@ fn bind_private_socket(socket: &File) -> io::Result<UnixListener> {
 /// an empty secret, so the connection stays open until then, or until the unit's own start timeout.
 async fn handle_connection(mut stream: UnixStream, node: Arc<Node>, units: CredentialUnits) {
     let agent_uid = rustix::process::geteuid().as_raw();
-    let is_trusted = stream.peer_cred().is_ok_and(|peer| [0, agent_uid].contains(&peer.uid()));
+    let is_trusted =
+        stream.peer_cred().is_ok_and(|peer| [ROOT_UID, agent_uid].contains(&peer.uid()));
     let Some(request) = CredentialRequest::from_peer(&stream).filter(|_| is_trusted) else {
         warn!("somebody who is not systemd asked for the secret of a unit");
         return;
@@ -227,12 +231,13 @@ fn read_secret(
     let document = document.ok_or(DocumentError::Missing)?;
     let fields =
         effective_fields_for_node(path, document, roster, me).ok_or(CredentialError::OtherNode)?;
-    let units = fields.get("units").and_then(Value::as_array);
-    if units.is_some_and(|units| !units.iter().any(|named| named.as_str() == Some(unit))) {
+    let allowed_units = fields.get("units").and_then(Value::as_array);
+    if allowed_units.is_some_and(|units| !units.iter().any(|named| named.as_str() == Some(unit))) {
         return Err(CredentialError::OtherUnit);
     }
 
-    let snapshot = DocumentSnapshot::from_replica(replica, path, roster, true)?
+    let with_secrets = true;
+    let snapshot = DocumentSnapshot::from_replica(replica, path, roster, with_secrets)?
         .ok_or(CredentialError::NoValue)?;
     let fields = snapshot.decrypted_fields.unwrap_or(snapshot.public_fields);
     let value = fields.get("value").and_then(Value::as_str);

@@ -119,8 +119,10 @@ impl TargetSender {
     }
 
     fn pause_if_asked(&self, server: &Path, error: &DeliveryError) {
+        // Only the length of the pause is used, so it needs no target name.
+        let earlier_failures = 0;
         if let FailureKind::RetryAfter(_) = error.kind
-            && let Some(pause) = Pause::after("", error.kind, 0)
+            && let Some(pause) = Pause::after("", error.kind, earlier_failures)
         {
             let until = Instant::now() + pause.duration();
             lock(&self.metrics_paused_until).insert(server.clone(), (until, error.why.clone()));
@@ -153,6 +155,7 @@ impl TargetSender {
             return Ok(());
         }
         let fields = Value::from_iter(fields);
+        // This message is not sent. It only serves to build a request, whose server is dialled.
         let message = self.test_message(to, "", 0);
         let connect = async {
             let request = match (ChatTarget::deserialize(&fields), Target::deserialize(&fields)) {
@@ -222,6 +225,7 @@ impl TargetSender {
         if let Some(address) = only_to {
             let mut recipients = fields["mailto"].as_array().into_iter().flatten();
             if !recipients.any(|recipient| recipient == address) {
+                // The target no longer names this recipient, so there is nothing to send.
                 return Ok(());
             }
             fields["mailto"] = Value::from_iter([address]);
@@ -280,20 +284,21 @@ impl TargetSender {
         result: &mut DeliveryResult,
     ) -> Result<(), DeliveryError> {
         let mut outcome = Ok(());
-        let mut rejected = Vec::new();
+        // These count as rejected only once the server has accepted a later message.
+        let mut pending_rejections = Vec::new();
         let started = Instant::now();
         for message in messages.iter().take_while(|_| started.elapsed() < BATCH_TIME_MAX) {
             outcome = self.egress.deliver_request(&request(message)?).await;
             match &outcome {
                 Ok(()) => {
-                    result.rejected.append(&mut rejected);
+                    result.rejected.append(&mut pending_rejections);
                     result.sent.push(message.notification.id);
                 }
                 Err(error)
                     if error.kind == FailureKind::MessageRejected
-                        && rejected.len() < REJECTIONS_MAX =>
+                        && pending_rejections.len() < REJECTIONS_MAX =>
                 {
-                    rejected.push(message.notification.id);
+                    pending_rejections.push(message.notification.id);
                 }
                 Err(_) => break,
             }

@@ -81,8 +81,8 @@ pub(super) struct StagedFile {
 }
 
 impl StagedFile {
-    fn needs_reload(&self, installed: &Result<bool, CommandError>) -> bool {
-        self.reload.is_some() && *installed == Ok(true)
+    fn needs_reload(&self, must_load: &Result<bool, CommandError>) -> bool {
+        self.reload.is_some() && *must_load == Ok(true)
     }
 }
 
@@ -147,18 +147,18 @@ async fn install_and_reload(
 
     // The files of a group have the same command, so it runs once.
     let mut reloaded = Ok(());
-    if let Some((file, _)) =
+    if let Some((staged, _)) =
         files.iter().zip(&results).find(|(file, result)| file.needs_reload(result))
     {
         let run = Request::Run {
-            command: file.reload.clone().unwrap_or_default(),
+            command: staged.reload.clone().unwrap_or_default(),
             input: String::new(),
-            has_secrets: files.iter().any(|staged| staged.file.hides_output),
-            loads: Some(file.file.file.path.clone()),
+            has_secrets: files.iter().any(|other| other.file.hides_output),
+            loads: Some(staged.file.file.path.clone()),
         };
         reloaded = helper.run(&run).await;
         if reloaded.is_ok() {
-            info!(template = %file.template, command = file.reload, "reloaded the program");
+            info!(template = %staged.template, command = staged.reload, "reloaded the program");
         }
     }
 
@@ -182,9 +182,9 @@ async fn install_batch(
 ) -> Vec<Result<bool, CommandError>> {
     // Remove the checkpoints first, so that the next run repeats everything if the agent stops
     // before the reload finishes.
-    let mut previous = Vec::new();
+    let mut old_digests = Vec::new();
     for file in files {
-        previous.push(checkpoints.load::<String>(&file.template).await);
+        old_digests.push(checkpoints.load::<String>(&file.template).await);
         checkpoints.remove(&file.template).await;
     }
     let request =
@@ -196,6 +196,7 @@ async fn install_batch(
         Ok(Ok(outcome)) => {
             let rejection = outcome.error();
             let results = outcome.files.into_iter().map(|result| match (result, &rejection) {
+                // `Ok(true)` is a file that differed. After a failed check, none of those is installed.
                 (Ok(true), Some(why)) => Err(why.clone()),
                 (result, _) => result.map_err(|error| error.0.into()),
             });
@@ -203,13 +204,13 @@ async fn install_batch(
         }
     };
     let mut results = Vec::new();
-    for ((file, previous), result) in files.iter().zip(previous).zip(written) {
-        if let (Err(_), Some(previous)) = (&result, &previous) {
+    for ((file, old_digest), result) in files.iter().zip(old_digests).zip(written) {
+        if let (Err(_), Some(old_digest)) = (&result, &old_digest) {
             // The file is unchanged, so reverting the setting must cause no reload.
-            checkpoints.save(&file.template, previous).await;
+            checkpoints.save(&file.template, old_digest).await;
         }
         // Without a checkpoint, an earlier run could have been interrupted before its reload.
-        results.push(result.map(|is_changed| is_changed || previous.is_none()));
+        results.push(result.map(|is_changed| is_changed || old_digest.is_none()));
     }
     results
 }

@@ -44,6 +44,9 @@ const MODE_LISTABLE: u32 = 0o755;
 const MODE_TRAVERSABLE: u32 = 0o711;
 const MODE_PRIVATE: u32 = 0o700;
 
+const WRITABLE_BY_GROUP_OR_OTHERS: u32 = 0o022;
+const STICKY: u32 = 0o1000;
+
 /// A directory used exclusively by the mirror.
 #[derive(Debug)]
 pub(super) struct MirrorDir {
@@ -69,12 +72,14 @@ impl MirrorDir {
         if !metadata.is_dir() {
             return Err(unusable_error(root, "is not a directory"));
         }
-        if metadata.uid() != rustix::process::geteuid().as_raw() || metadata.mode() & 0o022 != 0 {
+        if metadata.uid() != rustix::process::geteuid().as_raw()
+            || metadata.mode() & WRITABLE_BY_GROUP_OR_OTHERS != 0
+        {
             return Err(unusable_error(root, "belongs to another user, or is writable by others"));
         }
         for folder in root.ancestors().skip(1) {
             let mode = fs::metadata(folder)?.mode();
-            if mode & 0o022 != 0 && mode & 0o1000 == 0 {
+            if mode & WRITABLE_BY_GROUP_OR_OTHERS != 0 && mode & STICKY == 0 {
                 return Err(unusable_error(
                     root,
                     "is inside a directory that other users can write to",
@@ -129,7 +134,8 @@ impl MirrorDir {
                 Readers::Group(group) if metadata.gid() != group => Readers::Root.mode(),
                 readers => readers.mode(),
             };
-            if metadata.is_file() && metadata.mode() & 0o777 & !allowed != 0 {
+            let excess_permissions = metadata.mode() & 0o777 & !allowed;
+            if metadata.is_file() && excess_permissions != 0 {
                 fs::set_permissions(&file, Permissions::from_mode(metadata.mode() & allowed))?;
             }
         }
@@ -156,7 +162,7 @@ impl MirrorDir {
             ensure_dir(&secrets, MODE_PRIVATE)?;
         }
         if snapshot.is_none() {
-            self.set_restricted(path, false)?;
+            self.clear_restricted(path)?;
         }
         let versions = [
             (&self.root, snapshot.map(|snapshot| &snapshot.public_fields), readers),
@@ -183,7 +189,7 @@ impl MirrorDir {
     ) -> io::Result<()> {
         let removed: Vec<_> = self.restricted.difference(existing).cloned().collect();
         for path in removed {
-            self.set_restricted(&path, false)?;
+            self.clear_restricted(&path)?;
         }
         for base_dir in [self.root.clone(), self.root.join(SECRETS)] {
             let mut folders = vec![base_dir.clone()];
@@ -235,6 +241,11 @@ impl MirrorDir {
             self.apply_dir_mode(folder)?;
         }
         Ok(())
+    }
+
+    fn clear_restricted(&mut self, path: &replica::Path) -> io::Result<()> {
+        let is_restricted = false;
+        self.set_restricted(path, is_restricted)
     }
 
     fn dir_mode(&self, folder: &Path) -> u32 {

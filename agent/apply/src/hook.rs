@@ -97,7 +97,8 @@ impl Hook {
                 mirror.wait_for_files(&stamps.collect()).await;
             }
             // Record new documents in the checkpoint before the run. Even a failed run could
-            // process one, and the hook must then be notified when it is removed.
+            // process one, and the hook must then be notified when it is removed. The empty tag
+            // matches no document, so these paths still count as changed.
             if batch.iter().any(|path| !checkpoint.tags.contains_key(path)) {
                 checkpoint.tags.extend(batch.iter().map(|path| (path.clone(), String::new())));
                 context.checkpoints.save(hook_path, &checkpoint).await;

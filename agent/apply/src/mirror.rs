@@ -79,6 +79,7 @@ struct MirrorStatus {
 }
 
 impl MirrorStatus {
+    /// Whether each document's files have failed, have reached its stamp, or are gone if it has none.
     fn has_reached(&self, min_stamps: &BTreeMap<Path, Option<Stamp>>) -> bool {
         min_stamps.iter().all(|(path, stamp)| {
             let mirrored = self.stamps.get(path);
@@ -166,7 +167,8 @@ impl Mirror {
     async fn follow_settings(&self, node: &Node, rights: &Rights, membership: &Membership) {
         let feed = node.changes();
         let mut views = membership.replica.views();
-        let Ok(mut changes) = feed.follow(Some(&feed.latest()), true) else { return };
+        let include_future = true;
+        let Ok(mut changes) = feed.follow(Some(&feed.latest()), include_future) else { return };
         let mut retry_timer = interval(RETRY_INTERVAL);
         retry_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut last_policy = current_policy(rights, membership);
@@ -250,7 +252,8 @@ impl Mirror {
                 Ok((outcomes, was_created)) => {
                     // A recreated directory needs a full rewrite, unless it was created for the
                     // first batch of a pass that writes everything anyway.
-                    needs_rewrite |= was_created && (nth > 0 || !all);
+                    let begins_full_pass = all && nth == 0;
+                    needs_rewrite |= was_created && !begins_full_pass;
                     outcomes
                 }
                 Err(why) => batch.iter().map(|path| (path.clone(), Err(why.clone()))).collect(),
@@ -264,7 +267,9 @@ impl Mirror {
         if paths.is_empty() && !all {
             // No file was written in this pass, so check separately that the directory still
             // exists.
-            needs_rewrite |= !matches!(self.with_folder(|_| Ok(())).await, Ok(((), false)));
+            let checked = self.with_folder(|_| Ok(())).await;
+            let is_intact = checked.is_ok_and(|((), was_created)| !was_created);
+            needs_rewrite |= !is_intact;
         }
         if let Some(existing) = existing {
             {
@@ -276,7 +281,7 @@ impl Mirror {
             // is never briefly listable.
             let cleanup =
                 self.with_folder(move |folder| folder.remove_stale_files(&existing)).await;
-            needs_rewrite |= matches!(cleanup, Ok((_, true)));
+            needs_rewrite |= cleanup.as_ref().is_ok_and(|((), was_created)| *was_created);
             lock(&self.status).cleanup_error = cleanup.err();
         }
         Some(needs_rewrite)
@@ -360,9 +365,9 @@ fn current_policy(rights: &Rights, membership: &Membership) -> Policy {
 /// or the permissions of local users have changed.
 fn invalidates_files(now: &Policy, before: &Policy) -> bool {
     let has_new_roster = !Arc::ptr_eq(&now.roster, &before.roster);
-    // The first condition detects a full resync, which replaces all views and can remove documents
-    // without emitting a change.
-    (has_new_roster && !Arc::ptr_eq(&now.access, &before.access))
+    // A full resync replaces all views, and can remove documents without emitting a change.
+    let is_resync = has_new_roster && !Arc::ptr_eq(&now.access, &before.access);
+    is_resync
         || now.host != before.host
         || local_access_inputs(now) != local_access_inputs(before)
         || (has_new_roster && node_names(now) != node_names(before))

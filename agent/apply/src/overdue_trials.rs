@@ -53,7 +53,8 @@ impl TrialTimers {
 /// Returns an upper bound for a trial's duration. A timestamp with a logical count may have been
 /// advanced past another change, so it does not show when the trial began.
 fn longest_duration(written: Hlc, until_ms: u64) -> Duration {
-    if written == Hlc::at(written.wall_ms()) {
+    let is_pure_wall_time = written == Hlc::at(written.wall_ms());
+    if is_pure_wall_time {
         Duration::from_millis(until_ms.saturating_sub(written.wall_ms()))
     } else {
         TRIAL_MAX
@@ -79,9 +80,11 @@ fn revert_edit(replica: &Replica, change: &SignedChange) -> Option<(Path, Edit)>
 
 async fn revert(membership: &Membership, change: SignedChange) {
     let path = change.path.clone();
-    let write = membership.replica.transact(Actor::agent(), false, move |replica, _| {
+    let wants_receipt = false;
+    let write = membership.replica.transact(Actor::agent(), wants_receipt, move |replica, _| {
         let edit = revert_edit(replica, &change);
-        Ok::<_, Infallible>((edit.is_some(), Vec::from_iter(edit)))
+        let is_reverted = edit.is_some();
+        Ok::<_, Infallible>((is_reverted, Vec::from_iter(edit)))
     });
     match write.await {
         Ok((true, _)) => info!(%path, "reverted a trial that began before the clock was set back"),

@@ -82,18 +82,23 @@ pub(super) async fn apply_section(
         section.await.ok_or(DocumentError::Stopping)?;
 
     let last_digest: Option<String> = context.checkpoints.load(checkpoint_key).await;
-    if documents.get(kind.section()).is_some_and(BTreeMap::is_empty) {
+    let may_have_host_files = last_digest.is_some();
+    let is_main_document_invalid = documents.get(kind.section()).is_some_and(BTreeMap::is_empty);
+    if is_main_document_invalid {
         let unfit = "the document is invalid for its section, so the host was not changed";
-        return if last_digest.is_some() {
+        return if may_have_host_files {
             Err(ApplyError::Invalid(unfit.to_owned()))
         } else {
             Ok(ConsumerStatus::Off(None))
         };
     }
-    let texts = kind.render_files(&documents, &roster, &legacy);
-    let Some(texts) = texts.filter(|texts| last_digest.is_some() || !texts.is_empty()) else {
+    let Some(texts) = kind.render_files(&documents, &roster, &legacy) else {
         return Ok(ConsumerStatus::Off(None));
     };
+    // An empty list removes the files that were written earlier.
+    if texts.is_empty() && !may_have_host_files {
+        return Ok(ConsumerStatus::Off(None));
+    }
     if kind == HostConfigKind::KnownHosts && !texts.is_empty() {
         publish_host_key(&context.membership).await?;
     }
@@ -101,7 +106,7 @@ pub(super) async fn apply_section(
     let digest =
         hash_strings(texts.iter().flat_map(|text| [text.name.as_str(), text.text.as_str()]));
     let is_known = last_digest.as_ref() == Some(&digest);
-    if !is_known && last_digest.is_some() {
+    if !is_known && may_have_host_files {
         // Invalidate the checkpoint by emptying it instead of deleting it. Its presence records
         // that the host could still have files to remove.
         context.checkpoints.save(checkpoint_key, &String::new()).await;
@@ -140,6 +145,7 @@ async fn publish_host_key(membership: &Membership) -> Result<(), ApplyError> {
     let Some(key) = key.filter(|key| published != Some(*key)) else { return Ok(()) };
     let record = member_path(&membership.me);
     let edit = key.publish_edit(rand::random());
-    let written = membership.replica.write(record, edit, Actor::agent(), false).await;
+    let wants_receipt = false;
+    let written = membership.replica.write(record, edit, Actor::agent(), wants_receipt).await;
     written.map(drop).map_err(|error| ApplyError::HostKey { error })
 }

@@ -228,6 +228,7 @@ impl StorageConsumer {
                 timeout(SERVER_CHECK_TIMEOUT, context.sender.egress.connect_tcp(host, *port)).await;
             let is_up = connected.is_ok_and(|stream| stream.is_ok());
             let was_up = lock(&self.is_server_up).replace(is_up);
+            // Before the first check, the server counts as up, because the storage has been active.
             if was_up.unwrap_or(true) != is_up {
                 return;
             }
@@ -249,6 +250,7 @@ async fn related_mounts(directory: &str) -> Vec<String> {
     let table = tokio::fs::read("/proc/self/mountinfo").await.unwrap_or_default();
     let table = String::from_utf8_lossy(&table);
     let directory = FilePath::new(directory);
+    // The fifth field is the mount point (proc_pid_mountinfo(5)).
     let points = table.lines().filter_map(|line| line.split(' ').nth(4));
     let related = points.filter(|point| {
         directory.starts_with(point) || FilePath::new(point).file_name() == directory.file_name()
@@ -260,7 +262,8 @@ async fn related_mounts(directory: &str) -> Vec<String> {
 pub(super) async fn unmount_removed_storages(
     context: &ApplyContext,
 ) -> Result<ConsumerStatus, ApplyError> {
-    if context.checkpoints.load::<bool>(&unmount_task_path()).await.is_none() {
+    let has_set_up_storage = context.checkpoints.load::<bool>(&unmount_task_path()).await.is_some();
+    if !has_set_up_storage {
         return Ok(ConsumerStatus::Off(None));
     }
     let roster = context.membership.roster();

@@ -34,6 +34,13 @@ const LINE_BYTES_MAX: u64 = 256;
 const CHUNK_LEN: usize = 64 * 1024;
 const TAG_LEN: usize = 16;
 
+/// Length of the header's HMAC-SHA-256, in bytes.
+const MAC_LEN: usize = 32;
+
+/// The scrypt parameters r and p, which the format fixes.
+const SCRYPT_BLOCK_SIZE: u32 = 8;
+const SCRYPT_PARALLELISM: u32 = 1;
+
 /// Length of the file key, the scrypt salt and the payload nonce, in bytes.
 const RANDOM_LEN: usize = 16;
 
@@ -156,6 +163,7 @@ fn decode_exact(text: Option<&str>, len: usize) -> Result<Vec<u8>, DecryptError>
 /// Returns the salt and the work factor in the arguments of an scrypt stanza.
 fn parse_scrypt_arguments(arguments: &str) -> Option<(Vec<u8>, u8)> {
     let (salt, digits) = arguments.strip_suffix('\n')?.split_once(' ')?;
+    // The comparison with `digits` rejects a sign and leading zeros.
     let work_factor = digits.parse::<u8>().ok().filter(|n| *n > 0 && n.to_string() == digits)?;
     Some((decode_exact(Some(salt), RANDOM_LEN).ok()?, work_factor))
 }
@@ -178,7 +186,8 @@ fn read_header(
     let (salt, work_factor) = arguments.ok_or(DecryptError::Damaged)?;
     let mut file_key = Zeroizing::new(decode_exact(body.strip_suffix('\n'), RANDOM_LEN + TAG_LEN)?);
     // The scrypt stanza must be the only one, so the MAC follows it.
-    let mac = decode_exact(footer.strip_prefix("--- ").and_then(|mac| mac.strip_suffix('\n')), 32)?;
+    let mac =
+        decode_exact(footer.strip_prefix("--- ").and_then(|mac| mac.strip_suffix('\n')), MAC_LEN)?;
     if work_factor > WORK_FACTOR_MAX {
         return Err(DecryptError::WorkFactor(work_factor));
     }
@@ -216,7 +225,8 @@ fn for_each_chunk<E: From<io::Error>>(
 }
 
 fn wrapping_key(passphrase: &str, salt: &[u8], work_factor: u8) -> LessSafeKey {
-    let params = scrypt::Params::new(work_factor, 8, 1).expect("the work factor is bounded");
+    let params = scrypt::Params::new(work_factor, SCRYPT_BLOCK_SIZE, SCRYPT_PARALLELISM)
+        .expect("the work factor is bounded");
     let mut key = Zeroizing::new([0; 32]);
     scrypt::scrypt(passphrase.as_bytes(), &[SCRYPT_LABEL, salt].concat(), &params, &mut *key)
         .expect("32 bytes is a valid output length");

@@ -201,7 +201,8 @@ impl Process {
 /// ends.
 async fn write_input(stdin: Option<ChildStdin>, input: &[u8], is_cut: &mut bool) -> Infallible {
     if let Some(mut stdin) = stdin {
-        // The run can end before the write notices the closed pipe.
+        // The run can end before the write notices the closed pipe, so the input counts as cut
+        // until the write has succeeded.
         *is_cut = !input.is_empty();
         *is_cut = stdin.write_all(input).await.is_err();
     }

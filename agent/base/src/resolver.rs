@@ -194,15 +194,15 @@ impl Resolver {
     /// Missing or stale names are refreshed in the background, which requires a tokio runtime.
     pub fn resolve_cached(&self, addresses: &[Address]) -> Vec<SocketAddr> {
         let mut resolved = Vec::with_capacity(addresses.len());
-        let mut names = 0;
+        let mut name_count = 0;
         for address in addresses {
             match address {
                 Address::Ip(address) => resolved.push(*address),
                 Address::Name { host, port } => {
-                    names += 1;
-                    if names <= NAMES_MAX {
-                        let answer = self.get_or_refresh(host, CACHE_TTL).0.into_iter();
-                        resolved.extend(answer.map(|ip| SocketAddr::from((ip, *port))));
+                    name_count += 1;
+                    if name_count <= NAMES_MAX {
+                        let (ips, _in_flight) = self.get_or_refresh(host, CACHE_TTL);
+                        resolved.extend(ips.into_iter().map(|ip| SocketAddr::from((ip, *port))));
                     }
                 }
             }
@@ -237,9 +237,9 @@ impl Resolver {
         let entry = names.entry(name.clone()).or_insert_with(|| Entry::new(now));
         entry.last_used = now;
         if entry.is_lookup_due(ttl, now) {
-            let (in_flight, ends) = watch::channel(());
-            entry.in_flight = Some(ends);
-            crate::task::spawn(self.clone().run_lookup(name.clone(), in_flight));
+            let (in_flight_guard, in_flight) = watch::channel(());
+            entry.in_flight = Some(in_flight);
+            crate::task::spawn(self.clone().run_lookup(name.clone(), in_flight_guard));
         }
         (entry.addresses.clone(), entry.in_flight.clone())
     }

@@ -226,7 +226,7 @@ pub(super) fn excerpt(text: &str) -> String {
     text.chars().filter(|c| !c.is_control() && *c != '`').take(EXCERPT_CHARS_MAX).collect()
 }
 
-/// Returns an option that is required or has a default.
+/// Returns the text of a realm option that is required or has a default. If unset, it is empty.
 pub(super) fn option(value: &Option<String>) -> &str {
     value.as_deref().unwrap_or_default()
 }

@@ -113,8 +113,8 @@ impl RealmService {
             Ok(((result, has_edits), edits))
         };
 
-        let is_awaited = replication == Replication::Awaited;
-        let outcome = membership.replica.transact(actor, is_awaited, transaction).await;
+        let wants_receipt = replication == Replication::Awaited;
+        let outcome = membership.replica.transact(actor, wants_receipt, transaction).await;
         let ((result, has_edits), written) = outcome.map_err(|error| match error {
             TransactionError::Decided(()) => {
                 "the realm was changed in the meantime: try again".to_owned()
@@ -122,6 +122,7 @@ impl RealmService {
             TransactionError::Failed(why) => why.to_string(),
         })?;
         if has_edits {
+            // This returns at once if no receipts were requested.
             crate::replication::wait_for_online_members(&membership, written).await;
         }
         Ok(result)

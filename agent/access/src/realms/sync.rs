@@ -102,6 +102,7 @@ impl RealmService {
         } else if self.has_own_problem(realm, status.failure) {
             Some("a realm cannot be synced, so users who leave its directory keep their access")
         } else if self.has_own_problem(realm, status.success) {
+            // The problem of a successful sync is its warning.
             Some("a rule of a realm matches no group in its directory")
         } else {
             None
@@ -122,16 +123,18 @@ impl RealmService {
                 sleep(self.time_until_sync(&realm, interval).min(SLEEP_MAX)).await;
             }
 
-            let before = self.access().realms().status(&realm);
+            let status_before = self.access().realms().status(&realm);
             let online = self.online_members();
             let retry_delay =
                 interval.min(RETRY_DELAY) * (1 + online.len() / RETRYING_NODES_MAX) as u32;
-            sleep(before.takeover_delay(self.node.id(), online)).await;
+            sleep(status_before.takeover_delay(self.node.id(), online)).await;
 
             // Another node's sync counts, unless its clock is ahead.
-            let after = self.access().realms().status(&realm);
-            let is_done = after.success != before.success && self.sync_age(&realm).is_some();
-            if !is_done && let Err(error) = self.sync(&realm, false).await {
+            let status_after = self.access().realms().status(&realm);
+            let is_synced_by_other =
+                status_after.success != status_before.success && self.sync_age(&realm).is_some();
+            let force = false;
+            if !is_synced_by_other && let Err(error) = self.sync(&realm, force).await {
                 debug!(realm = realm.name, error.message, "the sync failed");
                 sleep(retry_delay).await;
             }

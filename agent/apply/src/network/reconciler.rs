@@ -40,7 +40,7 @@ pub(super) struct Reconciler {
     /// The checkpoint as it is stored, once it has been loaded.
     stored: Option<Checkpoint>,
     pub(super) witnesses: Witnesses,
-    /// The evidence that the pending change cuts this node off.
+    /// The weighted count of the rollbacks which suggest that the pending change cuts this node off.
     pub(super) strikes: u32,
     monitor: TunnelMonitor,
     /// The origin of the monitor's clock.
@@ -69,6 +69,7 @@ pub(super) struct Round<'r> {
     pub(super) wanted: NodePlan,
     /// The plan of the confirmed documents, to which a rollback returns.
     pub(super) before: NodePlan,
+    /// The other members' addresses, without those that this host has too.
     members: BTreeSet<IpAddr>,
 }
 
@@ -113,8 +114,8 @@ impl Reconciler {
     ) -> (Observation, Option<Instant>) {
         self.load(context).await;
         self.checkpoint.release_edited(documents);
-        let has_leftovers = self.checkpoint.is_trying || self.checkpoint.has_leftovers;
-        if documents.is_empty() && self.checkpoint.confirmed.is_empty() && !has_leftovers {
+        let has_unfinished_work = self.checkpoint.is_trying || self.checkpoint.has_leftovers;
+        if documents.is_empty() && self.checkpoint.confirmed.is_empty() && !has_unfinished_work {
             return (Observation::default(), None);
         }
         let Some(mut cluster) = observe_cluster(&context.membership, &self.checkpoint).await else {
@@ -133,7 +134,7 @@ impl Reconciler {
         if written.documents.is_empty()
             && before.plan.links.is_empty()
             && rejected.is_empty()
-            && !has_leftovers
+            && !has_unfinished_work
         {
             return (Observation::default(), None);
         }
@@ -144,8 +145,8 @@ impl Reconciler {
         self.witnesses.observe(&context.membership);
         let outcome = self.converge(&round, mark_pending).await;
         let endpoints = self.monitor.endpoints();
-        let has_moved = outcome.is_ok() && endpoints != self.checkpoint.endpoints;
-        if has_moved {
+        let has_new_endpoints = outcome.is_ok() && endpoints != self.checkpoint.endpoints;
+        if has_new_endpoints {
             self.checkpoint.endpoints = endpoints;
         }
         self.save(context).await;
@@ -160,10 +161,11 @@ impl Reconciler {
         let interval = match outcome {
             Ok(Some(report)) => {
                 let has_claimed = claim_addresses(&cluster, &round, &report).await;
-                let is_urgent =
-                    self.add_findings(&mut observation, report, &round) || has_moved || has_claimed;
+                let is_outstanding = self.add_findings(&mut observation, report, &round);
+                let is_urgent = is_outstanding || has_new_endpoints || has_claimed;
                 Some(if is_urgent { URGENT_INTERVAL } else { CHECK_INTERVAL })
             }
+            // The change was rolled back.
             Ok(None) => {
                 observation.pending.extend(affected);
                 Some(URGENT_INTERVAL)
@@ -220,10 +222,10 @@ impl Reconciler {
                 let commands = Vec::from_iter(report.drift.values().flatten().cloned()).join("; ");
                 info!("updating the host's network: {commands:.500}");
             }
-            let Some(applied) = self.apply_with_rollback(round, &report.missing).await? else {
+            let Some(report_after) = self.apply_with_rollback(round, &report.missing).await? else {
                 return Ok(None);
             };
-            report = applied;
+            report = report_after;
             self.hold_refusals(&report, round);
             let retry_at = Instant::now() + RETRY_BACKOFF.wait(retries);
             self.failed_change = (!report.drift.is_empty()).then(|| FailedChange {
@@ -262,7 +264,7 @@ impl Reconciler {
         }
     }
 
-    /// Returns whether the report has a new refusal.
+    /// Withholds the elements that the report refuses from later plans. Returns whether any is new.
     fn hold_refusals(&mut self, report: &NetworkReport, round: &Round<'_>) -> bool {
         let mut has_new = false;
         for (element, why) in &report.refusals {
@@ -314,6 +316,7 @@ impl Reconciler {
 
         // Something may have been deleted just after the first attempt.
         let has_retried = self.failed_change.as_ref().is_some_and(|failed| failed.retries > 0);
+        // The empty ID holds the commands that remove something, and names no document.
         for (id, commands) in report.drift.into_iter().filter(|(id, _)| !id.is_empty()) {
             if has_retried && let Some(command) = commands.first() {
                 let why = format!(

@@ -72,9 +72,10 @@ impl Reconciler {
         let responses = ping_until(membership, &lost, RETURN_TIMEOUT).await;
         self.witnesses.remember(&lost);
         self.witnesses.give_up(&responses.silent);
-        self.strikes += match responses.steady {
+        let returned_without_restart = responses.steady;
+        self.strikes += match returned_without_restart {
             0 => 0,
-            steady if steady == witnesses.len() && steady > 1 => STRIKES_MAX,
+            count if count == witnesses.len() && count > 1 => STRIKES_MAX,
             _ => 1,
         };
         if self.strikes >= STRIKES_MAX {

@@ -31,6 +31,7 @@ pub(super) struct Witness {
     pub(super) id: NodeId,
     /// Its address, unless it was reached through a relay.
     direct: Option<SocketAddr>,
+    /// Its boot counter, which shows whether it has restarted.
     boot: u64,
 }
 
@@ -76,22 +77,23 @@ impl Witnesses {
         let witnesses = self.recent.values().map(|(witness, _)| *witness).take(WITNESSES_MAX);
         let mut witnesses =
             Vec::from_iter(witnesses.filter(|witness| is_expected(membership, witness)));
-        let (doubtful, expected): (Vec<_>, Vec<_>) = witnesses
+        let (pinged_once, awaited): (Vec<_>, Vec<_>) = witnesses
             .iter()
             .partition(|witness| !awaits_silent || self.given_up.contains(&witness.id));
-        let (doubtful_responses, expected_responses) = tokio::join!(
-            ping_until(membership, &doubtful, Duration::ZERO),
-            ping_until(membership, &expected, RETURN_TIMEOUT)
+        // A limit of zero sends a single ping.
+        let (pinged_once_responses, awaited_responses) = tokio::join!(
+            ping_until(membership, &pinged_once, Duration::ZERO),
+            ping_until(membership, &awaited, RETURN_TIMEOUT)
         );
         let silent = BTreeSet::from_iter(
-            doubtful_responses
+            pinged_once_responses
                 .silent
                 .iter()
-                .chain(&expected_responses.silent)
+                .chain(&awaited_responses.silent)
                 .map(|witness| witness.id),
         );
         self.given_up.retain(|id| silent.contains(id));
-        self.give_up(&expected_responses.silent);
+        self.give_up(&awaited_responses.silent);
         witnesses.retain(|witness| !silent.contains(&witness.id));
         witnesses
     }
@@ -149,7 +151,9 @@ async fn ping(membership: &Membership, witness: &Witness) -> Option<u64> {
     }
     mesh.reset_backoff(witness.id);
     mesh.connect_in_background(witness.id);
-    Some(mesh.fetch_hello(witness.id, witness.direct?, None, timeout).await?.boot)
+    // Ask over a temporary connection, if the peer had a direct address.
+    let hello = mesh.fetch_hello(witness.id, witness.direct?, None, timeout).await?;
+    Some(hello.boot)
 }
 
 /// Waits until this node is connected to some members again, or the time is up.

@@ -47,6 +47,9 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a target's delivery failure stays visible after its queue has become empty.
 const FAILURE_TTL: Duration = Duration::from_secs(300);
 
+/// The number of refusals in a row after which the newest message is tried ahead of the oldest.
+const REFUSALS_BEFORE_SKIPPING: u32 = 2;
+
 /// Notification counters of this node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct NotifyCounts {
@@ -70,7 +73,7 @@ struct TargetQueue {
     outbox: Outbox,
     /// The error of this node's last delivery attempt, unless any node has succeeded since.
     failure: Option<String>,
-    /// When this node's last delivery attempt ended.
+    /// When this node's last delivery attempt ended, on the monotonic clock.
     last_attempt: Duration,
     /// The queued events that are saved on disk.
     saved: Vec<EventId>,
@@ -100,7 +103,7 @@ impl Attempt {
 
     /// Sends the queued notifications to a server that has refused `refusals` attempts in a row.
     async fn run_queue(sender: TargetSender, target: Path, batch: Backlog, refusals: u32) -> Self {
-        if refusals < 2 {
+        if refusals < REFUSALS_BEFORE_SKIPPING {
             return Self::run(sender, target, None, batch).await;
         }
         let result = sender.deliver_past_refused(&target, &batch.messages).await;
@@ -130,6 +133,7 @@ pub(super) struct Notifier {
     deduplicator: Deduplicator,
     deliveries: JoinSet<Attempt>,
     buckets: BTreeMap<NodeId, TokenBucket>,
+    /// The earliest time of the next write to disk, on the monotonic clock.
     next_save: Duration,
     drop_log: KeyedLogThrottle<()>,
 }
@@ -228,7 +232,9 @@ impl Notifier {
         if routes.matchers().next().is_none() {
             self.events = None;
         } else if self.events.is_none() {
-            self.events = Some(self.node.events().follow(from.as_deref(), true).ok()?.next);
+            let include_future = true;
+            self.events =
+                Some(self.node.events().follow(from.as_deref(), include_future).ok()?.next);
         }
         self.routes = Arc::new(routes);
         Some(())
@@ -241,8 +247,9 @@ impl Notifier {
             "matchers cannot name the kind {kind}"
         );
         let membership = &self.delivery.membership;
-        let about = node.as_deref().and_then(|name| Some(membership.roster().holder_of(name)?.id));
-        if about.is_some_and(|node| membership.labels().maintenance(&node).is_some())
+        let subject_id =
+            node.as_deref().and_then(|name| Some(membership.roster().holder_of(name)?.id));
+        if subject_id.is_some_and(|id| membership.labels().maintenance(&id).is_some())
             && is_expected_in_maintenance(kind, data)
         {
             return;
@@ -310,6 +317,7 @@ impl Notifier {
         else {
             return;
         };
+        // A pause also decodes as a dispatch, which has supplied its target.
         if let Ok(pause) = Pause::decode(bytes) {
             return queue.outbox.on_pause(*from, pause, now);
         }
@@ -321,9 +329,9 @@ impl Notifier {
             && let Some(fields) = self.routes.target_fields(target)
             && applies_to_node(fields, &roster, &self.node.id())
         {
-            let known = queue.outbox.accept_offer(*from, offered, now);
+            let already_sent = queue.outbox.accept_offer(*from, offered, now);
             let target = target.clone();
-            self.announce_sent([*from], &target, known);
+            self.announce_sent([*from], &target, already_sent);
         }
     }
 
@@ -343,6 +351,7 @@ impl Notifier {
                     alive.filter(|node| applies_to_node(fields, &roster, node)),
                 )
             };
+            // A node that reaches none of several other members may itself be partitioned.
             if queue.outbox.deadline().is_some_and(|at| at <= now.mono)
                 && membership.members.alive().is_empty()
                 && roster.count() > 2

@@ -127,7 +127,8 @@ const NAME_SHIFT_MS: u64 = 1000;
 fn name_time_ms(cluster: &str, last: Option<&LastBackup>, due_ms: u64) -> u64 {
     let Some(last) = last else { return due_ms };
     let shifted_name = file_name(cluster, &rfc3339(last.due_ms.saturating_add(NAME_SHIFT_MS)));
-    let has_clock_gone_back = last.due_ms > due_ms || last.file.ends_with(&shifted_name);
+    let was_last_shifted = last.file.ends_with(&shifted_name);
+    let has_clock_gone_back = last.due_ms > due_ms || was_last_shifted;
     if has_clock_gone_back { due_ms + NAME_SHIFT_MS } else { due_ms }
 }
 
@@ -149,7 +150,8 @@ impl Scheduler<'_> {
         }
     }
 
-    /// Makes a backup if one is due. Returns when to look again, if there is a schedule.
+    /// Makes a backup if one is due. Returns when to look again, in Unix milliseconds, if there is a
+    /// schedule.
     async fn poll(&mut self) -> Option<u64> {
         let roster = self.membership.roster();
         let now_ms = self.node.now().wall_ms;
@@ -170,6 +172,7 @@ impl Scheduler<'_> {
 
         let due_ms = schedule.due_ms(now_ms);
         let next_ms = schedule.next_ms(now_ms);
+        // There is nothing to do if this node has no rank, or no backup is due.
         let rank =
             self.rank(storage.as_ref().ok()).filter(|_| schedule.is_due(last.as_ref(), now_ms));
         let Some(rank) = rank else {
@@ -263,7 +266,7 @@ impl Scheduler<'_> {
         let decrypted = decrypted.await.ok().flatten();
         let (passphrase, storage) = decrypted.ok_or(BackupError::KeyMissing)?;
         let made_ms = self.node.now().wall_ms;
-        let (file, mut missing) =
+        let (archive, mut missing) =
             self.node.back_up_encrypted_with_report(&Actor::agent(), &passphrase).await?;
         let more = missing.len().saturating_sub(MISSING_LISTED_MAX);
         if more > 0 {
@@ -276,13 +279,14 @@ impl Scheduler<'_> {
             storage: Box::new(storage),
             // A second copy of the same backup replaces the first, and does not push an older one out.
             name: file_name(&self.membership.datacenter.short(), &rfc3339(name_ms)),
-            bytes: file.metadata()?.len(),
+            bytes: archive.metadata()?.len(),
             keep: schedule.keep,
         };
-        let file = self.helper.store_backup(upload, age_min_s, file).await?;
+        let file = self.helper.store_backup(upload, age_min_s, archive).await?;
         let last = LastBackup { due_ms, made_ms, node: self.membership.me, file, missing };
         let (path, edit) = last.edit();
-        self.membership.replica.write(path, edit, Actor::agent(), false).await?;
+        let wants_receipt = false;
+        self.membership.replica.write(path, edit, Actor::agent(), wants_receipt).await?;
         Ok(last)
     }
 }

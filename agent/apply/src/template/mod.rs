@@ -151,6 +151,7 @@ impl Template {
     ) -> Result<Option<Stamp>, CommandError> {
         // After a failure, start without the old dependencies, since they could be too large and no
         // longer needed.
+        // The flag is set in advance, and cleared after a success.
         let needs = if self.has_render_failed.swap(true, Relaxed) {
             BTreeSet::new()
         } else {
@@ -186,7 +187,9 @@ impl Template {
         if context.checkpoints.load(template_path).await.as_ref() == Some(&digest) {
             let request = FilesRequest::CompareFiles(vec![file.clone()]);
             let compared = context.helper.request_files(&request).await??;
-            if compared.files == [Ok(false)] {
+            // The helper reports for each file whether it differs.
+            let is_unchanged = compared.files == [Ok(false)];
+            if is_unchanged {
                 self.has_install_failed.store(false, Relaxed);
                 return Ok(latest);
             }
@@ -218,7 +221,7 @@ impl Template {
         let key = Path::setting(&hash_strings([self.destination().as_str()]))
             .map_err(DocumentError::Name)?;
         let recorded: Option<FileAttributes> = context.named_attributes.load(&key).await;
-        let before = match recorded {
+        let named_before = match recorded {
             Some(recorded) => recorded,
             None => {
                 let file = self.destination();
@@ -230,13 +233,14 @@ impl Template {
             }
         };
         let named = FileAttributes {
-            owner: before.owner || self.spec.owner.is_some(),
-            group: before.group || self.spec.group.is_some(),
-            mode: before.mode || self.spec.mode.is_some(),
+            owner: named_before.owner || self.spec.owner.is_some(),
+            group: named_before.group || self.spec.group.is_some(),
+            mode: named_before.mode || self.spec.mode.is_some(),
         };
         if Some(named) != recorded || !context.named_attributes.is_saved(&key) {
             context.named_attributes.save(&key, &named).await;
         }
+        // A save that could not reach the disk shows only in `is_saved`.
         if !context.named_attributes.is_saved(&key) {
             return Err(ApplyError::DataDirectory);
         }

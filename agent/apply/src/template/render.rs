@@ -274,7 +274,8 @@ struct TemplateSettings {
 
 impl TemplateSettings {
     fn document(&self, path: &str) -> Result<Value, Error> {
-        let path = self.require_dependency(path, false)?;
+        let is_below = false;
+        let path = self.require_dependency(path, is_below)?;
         self.documents
             .get(&path)
             .cloned()
@@ -282,7 +283,8 @@ impl TemplateSettings {
     }
 
     fn documents_below(&self, path: &str) -> Result<Value, Error> {
-        let path = self.require_dependency(path.trim_end_matches('/'), true)?;
+        let is_below = true;
+        let path = self.require_dependency(path.trim_end_matches('/'), is_below)?;
         let below = self.documents.iter().filter_map(|(other, fields)| {
             let rest = other.strip_prefix(&path)?.strip_prefix('/')?;
             Some((rest.to_owned(), fields.clone()))
@@ -290,6 +292,8 @@ impl TemplateSettings {
         Ok(Value::from(below.collect::<BTreeMap<String, Value>>()))
     }
 
+    /// Records the use of a dependency, and returns its validated path. If it was not supplied,
+    /// records it as missing and fails the render.
     fn require_dependency(&self, path: &str, is_below: bool) -> Result<String, Error> {
         let path =
             Path::setting(path).map_err(|error| template_error(error.to_string()))?.to_string();

@@ -120,12 +120,12 @@ fn result_code(message: &[u8]) -> Option<&[u8]> {
 
 /// Returns the content of the first BER element, if it is complete and has this tag, and the rest.
 fn split_element(bytes: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
-    let (first, rest) = bytes.strip_prefix(&[tag])?.split_first()?;
-    if *first < LONG_FORM {
-        return rest.split_at_checked(usize::from(*first));
+    let (length_head, rest) = bytes.strip_prefix(&[tag])?.split_first()?;
+    if *length_head < LONG_FORM {
+        return rest.split_at_checked(usize::from(*length_head));
     }
 
-    let (length_bytes, rest) = rest.split_at_checked(usize::from(*first - LONG_FORM))?;
+    let (length_bytes, rest) = rest.split_at_checked(usize::from(*length_head - LONG_FORM))?;
     let mut length = 0_usize;
     for byte in length_bytes {
         length = length.checked_mul(256)? + usize::from(*byte);

@@ -40,7 +40,9 @@ const SUCCESS: u32 = 0;
 const SIZE_LIMIT_EXCEEDED: u32 = 4;
 /// `referral`, `noSuchObject` and `invalidDNSyntax`.
 const NO_SUCH_ENTRY: [u32; 3] = [10, 32, 34];
-/// The codes with which servers refuse a wrong password, or a locked or expired account.
+/// The codes with which servers refuse a wrong password, or a locked or expired account:
+/// `constraintViolation`, `noSuchObject`, `inappropriateAuthentication`, `invalidCredentials`,
+/// `insufficientAccessRights` and `unwillingToPerform`.
 const BIND_REFUSED: [u32; 6] = [19, 32, 48, 49, 50, 53];
 
 /// A connection that is bound as the search account.
@@ -59,7 +61,7 @@ impl Provider {
         options.server.iter().chain(&options.fallback_server).map(String::as_str).collect()
     }
 
-    /// Runs `work` on one server.
+    /// Connects to one server, and then runs `work` on it for at most `limit`.
     pub(super) async fn on_server<'p, T, F: Future<Output = Result<T, RealmError>>>(
         &'p self,
         address: &'p str,

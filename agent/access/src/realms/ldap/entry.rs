@@ -134,6 +134,7 @@ impl Entry {
 fn has_passed(time: &str, now_s: u64) -> bool {
     // Without their separators, both forms sort as text.
     const SEPARATORS: [char; 3] = ['-', ':', 'T'];
+    // The first 19 characters are the date and the time in whole seconds.
     let now = format!("{:.19}Z", rfc3339(now_s * 1000));
     time.replace(SEPARATORS, "") <= now.replace(SEPARATORS, "")
 }

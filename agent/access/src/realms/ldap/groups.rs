@@ -20,7 +20,7 @@ use crate::realms::provider::option;
 pub(super) struct GroupResolver {
     /// The DN of each group, by its name in the rules.
     mapped: BTreeMap<String, String>,
-    /// The DNs of the entries that have a group as a member.
+    /// By a group's DN, the DNs of the entries that have it as a member.
     parents: BTreeMap<String, Vec<String>>,
     /// A warning for each rule that matches nobody.
     pub(super) warnings: Vec<Finding>,
@@ -67,7 +67,8 @@ impl GroupResolver {
     }
 
     /// Returns the mapped groups that a user is in, directly or through others. A group that was
-    /// not found is uncertain: it may have been deleted, but also moved or hidden.
+    /// not found is uncertain: it may have been deleted, but also moved or hidden. Only the `sure`
+    /// groups grant privileges, while the deny rules of all `maybe` groups apply.
     pub(super) async fn groups_of(
         &mut self,
         directory: &mut Directory<'_>,
@@ -193,7 +194,8 @@ impl<'p> Directory<'p> {
 
         let base = self.group_base();
         // A base with escapes has several spellings, so it is not compared.
-        Ok((base.contains('\\') || is_in_subtree(&group.dn, base)).then_some(group))
+        let is_below_base = base.contains('\\') || is_in_subtree(&group.dn, base);
+        Ok(is_below_base.then_some(group))
     }
 
     /// Returns the DNs of the groups that list the DN `member` or match `other_terms`.

@@ -29,7 +29,8 @@ pub(in crate::realms) struct DirectorySnapshot {
 }
 
 impl Provider {
-    /// Reads the state of the linked users. With `force`, an empty answer is believed.
+    /// Reads the state of the linked users. With `force`, an answer is believed even if it is empty
+    /// or lacks most of them.
     pub(in crate::realms) async fn read_snapshot(
         &self,
         links: &[&RealmLink],
@@ -114,9 +115,9 @@ impl Directory<'_> {
         for batch in subjects.chunks(self.dialect.batch_users()) {
             for user in self.users_with_subjects(batch).await? {
                 // One entry that has gained a second value must not stop the sync of all.
-                let linked =
+                let linked_subject =
                     user.values(attribute).map(escape).find(|id| batch.contains(&id.as_str()));
-                let subject = match linked {
+                let subject = match linked_subject {
                     Some(subject) => subject,
                     None => self.subject_of(&user)?,
                 };

@@ -66,7 +66,7 @@ impl Provider {
             Err(error) if error.kind == RealmErrorKind::User => {
                 return Ok(PasswordCheck::Refused(Some(error.message)));
             }
-            // An unknown name is not repeated, because people type passwords into that field.
+            // No user matches. The name is left out, because people type passwords into that field.
             Err(_) => return Ok(PasswordCheck::Refused(None)),
         };
 
@@ -93,7 +93,8 @@ impl Provider {
 }
 
 impl<'p> Directory<'p> {
-    /// Returns the one enabled user who matches. The inner error says why there is none.
+    /// Returns the one enabled user who matches. The inner error says why there is none, and the
+    /// outer one is a failure of the search.
     pub(super) async fn find_user(
         &mut self,
         query: UserQuery<'_>,

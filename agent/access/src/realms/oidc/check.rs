@@ -12,6 +12,8 @@ use crate::realms::error::{RealmError, RealmErrorKind};
 use crate::realms::provider::{Provider, option};
 
 impl Provider {
+    /// Checks the provider. `refused_redirect` is the level of the finding if it refuses
+    /// `redirect_url`.
     pub(in crate::realms) async fn check_oidc(
         &self,
         redirect_url: Option<&str>,
@@ -55,7 +57,8 @@ impl OidcClient<'_> {
 
         // A node without a web UI has no redirect address, and signs nobody in.
         let Some(redirect_url) = redirect_url else { return Ok(()) };
-        let flow = Flow::new(&realm.name, redirect_url.to_owned(), "/", 0);
+        let begun_ms = 0;
+        let flow = Flow::new(&realm.name, redirect_url.to_owned(), "/", begun_ms);
         let redirect =
             self.check_redirect(&flow, refused_redirect).await.unwrap_or_else(Finding::from);
         let is_redirect_accepted = redirect.level == Level::Ok;
@@ -88,7 +91,11 @@ impl OidcClient<'_> {
     /// With `prompt=none`, a provider redirects at once, but only to an address that it knows.
     /// Dex redirects to its connector instead, and Kanidm shows a page. Only a sign-in can then
     /// prove the address.
-    async fn check_redirect(&mut self, flow: &Flow, level: Level) -> Result<Finding, RealmError> {
+    async fn check_redirect(
+        &mut self,
+        flow: &Flow,
+        refusal_level: Level,
+    ) -> Result<Finding, RealmError> {
         let mut request = self.authorization_url(flow)?;
         let url = &flow.redirect_url;
         request.query_pairs_mut().append_pair("prompt", "none");
@@ -99,10 +106,13 @@ impl OidcClient<'_> {
                 "register it for this client ID, or set public_url to the address that users open";
             if response.status().is_client_error() {
                 let message = format!("the provider refuses the redirect address {url}");
-                return Ok(Finding { level, ..Finding::failed("redirect", message, remedy) });
+                return Ok(Finding {
+                    level: refusal_level,
+                    ..Finding::failed("redirect", message, remedy)
+                });
             }
             // A refusal is only a warning for a node's own address, which users need not open.
-            let is_any_address_enough = level == Level::Warning;
+            let is_any_address_enough = refusal_level == Level::Warning;
             if let Some(proven) = &self.provider.proven_redirect_url
                 && !response.status().is_server_error()
                 && (proven == url || is_any_address_enough)
@@ -134,11 +144,11 @@ impl OidcClient<'_> {
 ///
 /// Kanidm calls such a code an `invalid_request`, which can mean anything. Only a sign-in can then
 /// prove the client.
-fn check_client(response: &Response<Value>, is_proven: bool) -> Finding {
+fn check_client(response: &Response<Value>, has_sign_in_worked: bool) -> Finding {
     if is_code_refused(response) {
         return Finding::ok("client", "the provider did not refuse the client ID and its secret");
     }
-    if is_proven && response.status() == StatusCode::BAD_REQUEST {
+    if has_sign_in_worked && response.status() == StatusCode::BAD_REQUEST {
         return Finding::ok("client", "a sign-in has worked with this client ID and secret");
     }
     Finding::warning(

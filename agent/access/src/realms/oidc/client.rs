@@ -203,10 +203,11 @@ impl<'p> OidcClient<'p> {
     fn token_requests(&self, flow: &Flow, code: &str) -> Result<Vec<WebRequest>, RealmError> {
         let url = self.endpoint("token_endpoint")?;
         let provider = self.provider;
+        let keep_slashes = false;
         let form = format!(
             "grant_type=authorization_code&code={}&redirect_uri={}&code_verifier={}",
-            url_encoded(code, false),
-            url_encoded(&flow.redirect_url, false),
+            url_encoded(code, keep_slashes),
+            url_encoded(&flow.redirect_url, keep_slashes),
             flow.verifier()
         );
         let post = |more: &str| {
@@ -214,8 +215,9 @@ impl<'p> OidcClient<'p> {
             WebRequest::post(url.to_string(), "application/x-www-form-urlencoded", body)
         };
 
-        let id = url_encoded(option(&provider.realm.options.client_id), false);
-        let Some(secret) = provider.secret.as_deref().map(|secret| url_encoded(secret, false))
+        let id = url_encoded(option(&provider.realm.options.client_id), keep_slashes);
+        let Some(secret) =
+            provider.secret.as_deref().map(|secret| url_encoded(secret, keep_slashes))
         else {
             return Ok(vec![post(&format!("&client_id={id}"))]);
         };

@@ -11,7 +11,7 @@ const REMEDY: &str = "write the group in the rule exactly as the provider sends 
     slash before the name, and Kanidm appends its domain";
 
 /// Returns a warning if a rule is probably misspelled. `rules` has the groups that the rules name,
-/// and `proven` those of them that some user is already in.
+/// and `proven` those of them that some user is already in. `sent` has this user's groups.
 ///
 /// A user without a mapped group is ordinary, so that alone is reported only while no rule has
 /// matched anyone.
@@ -21,7 +21,8 @@ pub(super) fn find_mismatch(
     sent: &[&str],
 ) -> Option<RealmError> {
     let unmapped: Vec<&str> = sent.iter().copied().filter(|group| !rules.contains(group)).collect();
-    for rule in rules.difference(proven).filter(|rule| !sent.contains(rule)) {
+    let unmatched_rules = rules.difference(proven).filter(|rule| !sent.contains(rule));
+    for rule in unmatched_rules {
         if let Some(group) = unmapped.iter().find(|group| is_similar(rule, group)) {
             let group = excerpt(group);
             let message = format!(

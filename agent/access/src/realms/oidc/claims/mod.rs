@@ -86,6 +86,7 @@ impl Claims<'_> {
     /// Describes a rule that probably names one of the user's groups in another spelling.
     pub(crate) fn mismatched_groups(&self, access: &Access) -> Option<RealmError> {
         let rules = self.realm.provider_groups();
+        // The groups of the rules that some user is already in.
         let mut proven = BTreeSet::new();
         for (_, link) in access.realms().users(&self.realm.name) {
             proven.extend(link.groups.sure.iter().filter_map(|group| rules.get(group.as_str())));
