@@ -318,7 +318,8 @@ fn print_parse_error(error: &clap::Error, arguments: &[OsString]) -> Exit {
         let text = text.trim_start_matches("error: ").trim();
         let (message, hint) = text.split_once("\n\n").unwrap_or((text, "peerage --help"));
         let error = ApiError::new(ErrorCode::BadRequest, message).hint(hint);
-        return Console::of_this_process(true).report_outcome(Err(CliError::Failed(error)));
+        let wants_json = true;
+        return Console::of_this_process(wants_json).report_outcome(Err(CliError::Failed(error)));
     }
     let _ = error.print();
     if is_usage_error { Exit::Usage } else { Exit::Done }

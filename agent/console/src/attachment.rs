@@ -57,11 +57,13 @@ pub async fn serve_attachment(
     request: &ConsoleRequest,
 ) -> Result<Option<u8>, GuestError> {
     let endpoint = Endpoint::new(socket);
-    let (size, mut size_changes) = watch::channel(TerminalSize::default());
+    let (size_sender, mut size_changes) = watch::channel(TerminalSize::default());
     let controls = async {
         loop {
             match endpoint.next_control().await.map_err(GuestError::failed)? {
-                Control::Resize(new) if request.terminal.is_some() => drop(size.send_replace(new)),
+                Control::Resize(new) if request.terminal.is_some() => {
+                    size_sender.send_replace(new);
+                }
                 Control::Eof => endpoint.end_data(),
                 _ => {}
             }
@@ -91,6 +93,8 @@ pub async fn serve_attachment(
         }
         attachment.wait().await
     };
+    // Only a failed socket or the end of the output ends the console. `pending` keeps the end of the
+    // input, or a failure to write it, from doing so.
     tokio::select! {
         biased;
         end = controls => end,

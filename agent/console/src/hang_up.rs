@@ -54,7 +54,9 @@ pub(crate) fn children_in_containers(parent: Pid) -> Vec<Pid> {
         let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
         let stat = fs::read(entry.path().join("stat")).ok()?;
         // The parent is the second field after the command's name: see proc_pid_stat(5).
-        if String::from_utf8_lossy(&stat).rsplit_once(") ")?.1.split(' ').nth(1)? != parent {
+        let stat = String::from_utf8_lossy(&stat);
+        let (_, after_name) = stat.rsplit_once(") ")?;
+        if after_name.split(' ').nth(1)? != parent {
             return None;
         }
         let namespace = fs::read_link(entry.path().join("ns/pid")).ok()?;

@@ -96,14 +96,14 @@ impl AttachedProcess {
             command.stdin(slave.try_clone()?).stdout(slave.try_clone()?).stderr(slave);
             (master.try_clone()?, master.try_clone()?, None, Some(master))
         } else {
-            let stdin = io::pipe()?;
-            let stdout = io::pipe()?;
-            let stderr = io::pipe()?;
-            for stream in [stdin.0.as_fd(), stdout.1.as_fd(), stderr.1.as_fd()] {
+            let (child_stdin, stdin) = io::pipe()?;
+            let (stdout, child_stdout) = io::pipe()?;
+            let (stderr, child_stderr) = io::pipe()?;
+            for stream in [child_stdin.as_fd(), child_stdout.as_fd(), child_stderr.as_fd()] {
                 hand_over(stream, owner);
             }
-            command.stdin(stdin.0).stdout(stdout.1).stderr(stderr.1);
-            (stdin.1.into(), stdout.0.into(), Some(stderr.0.into()), None)
+            command.stdin(child_stdin).stdout(child_stdout).stderr(child_stderr);
+            (stdin.into(), stdout.into(), Some(stderr.into()), None)
         };
         let streams = [
             OutputStream::new(Channel::Main, Some(stdout))?,
@@ -176,17 +176,18 @@ impl Attachment for AttachedProcess {
 
     async fn wait(&self) -> Result<Option<u8>, GuestError> {
         let status = self.output.lock().await.child.wait().await.map_err(GuestError::failed)?;
+        // As in a shell, the exit code after a signal is 128 plus its number.
         Ok(status.code().or(status.signal().map(|signal| 128 + signal)).map(|code| code as u8))
     }
 
     async fn hang_up(&self) {
-        let ProcessOutput { child, streams, .. } = &mut *self.output.lock().await;
+        let ProcessOutput { child, streams: [stdout, _], .. } = &mut *self.output.lock().await;
         let Some(pid) = child.id().and_then(|id| Pid::from_raw(id as i32)) else { return };
         let pids = [children_in_containers(pid), vec![pid]].concat();
         // Closing a terminal hangs up on its other process groups. A pipe stays open, or the
         // command would take a part of its input for the whole.
         if self.terminal.lock().await.take().is_some() {
-            streams[0].descriptor = None;
+            stdout.descriptor = None;
             self.close_input().await;
         }
         let _ = tokio::join!(end_processes(pids, None), timeout(HANG_UP_GRACE, child.wait()));
@@ -214,19 +215,23 @@ impl OutputStream {
 
     /// Returns output that is buffered, without waiting for more.
     fn drain(&mut self) -> Option<(Channel, Bytes)> {
-        let descriptor =
-            self.descriptor.as_ref().filter(|_| self.drained_bytes < DRAIN_BYTES_MAX)?;
+        if self.drained_bytes >= DRAIN_BYTES_MAX {
+            return None;
+        }
+        let descriptor = self.descriptor.as_ref()?;
         let result = read_available(descriptor);
         self.handle_read(result).inspect(|(_, data)| self.drained_bytes += data.len())
     }
 
     /// An error is the end too: a terminal reports `EIO` once its slave is closed.
     fn handle_read(&mut self, result: io::Result<Vec<u8>>) -> Option<(Channel, Bytes)> {
-        let data = result.ok().filter(|data| !data.is_empty());
-        if data.is_none() {
-            self.descriptor = None;
+        match result {
+            Ok(data) if !data.is_empty() => Some((self.channel, data.into())),
+            _ => {
+                self.descriptor = None;
+                None
+            }
         }
-        Some((self.channel, data?.into()))
     }
 }
 

@@ -63,10 +63,13 @@ pub fn resumable(
             let next = tokio::select! {
                 result = transfer(connection, &mut outbox, &mut to_user, &counts) => match result {
                     Err(error) if error.kind() != io::ErrorKind::InvalidData => {
-                        timeout(RESUME_TIMEOUT, source.next_connection(true)).await.ok().flatten()
+                        let is_broken = true;
+                        timeout(RESUME_TIMEOUT, source.next_connection(is_broken)).await.ok().flatten()
                     }
+                    // The stream has ended, or the peer has sent an impossible count.
                     _ => None,
                 },
+                // The peer may replace a connection that still seems to work here.
                 next = source.next_connection(false) => next,
             };
             let Some(next) = next else { return };
@@ -152,9 +155,9 @@ impl Outbox {
         loop {
             // Drop what the peer has confirmed. It cannot have received what was never sent.
             let confirmed = counts.confirmed.load(Ordering::Relaxed);
-            if !(self.offset..=position).contains(&confirmed)
-                || position - self.offset > self.unconfirmed.len() as u64
-            {
+            let is_plausible = (self.offset..=position).contains(&confirmed)
+                && position - self.offset <= self.unconfirmed.len() as u64;
+            if !is_plausible {
                 return Err(io::ErrorKind::InvalidData.into());
             }
             self.unconfirmed.advance((confirmed - self.offset) as usize);

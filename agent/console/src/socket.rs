@@ -127,7 +127,8 @@ impl MessageSocket {
         while silent_intervals < SILENT_INTERVALS_MAX {
             match timeout(KEEPALIVE_INTERVAL, stream.next()).await {
                 Ok(frame) => return frame.and_then(Result::ok).ok_or(SocketError::Lost),
-                Err(_) => silent_intervals += u32::from(self.has_timeout),
+                Err(_) if self.has_timeout => silent_intervals += 1,
+                Err(_) => {}
             }
         }
         Err(SocketError::TimedOut)

@@ -125,7 +125,8 @@ impl Egress {
         let uri = parse_url(&request)?;
         let origin = Origin::of(&uri)?;
         let route = self.permitted_route(&uri, &origin, rules).await?;
-        let mut connection = self.connect_by_route(route, origin, None, true).await?;
+        let is_verified = true;
+        let mut connection = self.connect_by_route(route, origin, None, is_verified).await?;
         let response = connection.send(build_request(&request, &uri)?, &uri).await?;
         Ok((response, connection))
     }

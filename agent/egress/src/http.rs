@@ -79,6 +79,7 @@ impl Egress {
         let kind = match (status.as_u16(), retry_after(response.headers())) {
             (200..300, _) => return Ok(()),
             (400.., Some(delay)) => FailureKind::RetryAfter(delay),
+            // Bad Request, Content Too Large, URI Too Long and Unprocessable Content.
             (400 | 413 | 414 | 422, None) => FailureKind::MessageRejected,
             _ => FailureKind::Refused,
         };
@@ -135,7 +136,8 @@ impl Egress {
         Ok(Connection { origin, http, forwarder })
     }
 
-    /// Adds TLS to a stream if the origin's scheme is `https`.
+    /// Adds TLS to a stream if the origin's scheme is `https`. With `roots`, the certificate is
+    /// verified against those, even if `is_verified` is false.
     pub(super) async fn secure(
         &self,
         stream: Stream,
@@ -143,8 +145,10 @@ impl Egress {
         roots: Option<Arc<TrustStore>>,
         is_verified: bool,
     ) -> Result<Stream, ConnectionError> {
+        if !origin.is_https {
+            return Ok(stream);
+        }
         let secured = match roots {
-            _ if !origin.is_https => return Ok(stream),
             None => self.roots.handshake(stream, &origin.host, is_verified).await,
             roots => tls::handshake(stream, &origin.host, roots).await,
         };

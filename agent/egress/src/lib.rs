@@ -128,7 +128,9 @@ impl Egress {
         host: &str,
         plain_hint: &str,
     ) -> Result<TlsStream<TcpStream>, ConnectionError> {
-        self.roots.handshake(stream, host, true).await.map_err(|error| match error.kind() {
+        let verify_certificate = true;
+        let secured = self.roots.handshake(stream, host, verify_certificate).await;
+        secured.map_err(|error| match error.kind() {
             ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset => ConnectionError::Tls(format!(
                 "the server closed the connection during the TLS handshake: {plain_hint}"
             )),

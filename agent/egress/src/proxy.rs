@@ -20,7 +20,7 @@ use serde_json::Value;
 use super::origin::Origin;
 use super::{ConnectionError, Egress, Http, Stream};
 
-/// The proxy settings that apply to this node.
+/// The proxy settings that apply to this node. An empty URL means no proxy.
 #[derive(Debug, Default)]
 struct ProxySettings {
     http: String,
@@ -34,17 +34,21 @@ impl ProxySettings {
     fn from_replica(replica: &Replica) -> Option<Self> {
         let path = Path::setting("options").ok()?;
         let options = replica.document(&path)?;
-        let url = options.value("http_proxy").and_then(Value::as_str);
-        let url = url.filter(|_| approval::check(replica, &path).is_ok()).unwrap_or_default();
+        let url = match options.value("http_proxy").and_then(Value::as_str) {
+            Some(url) if approval::check(replica, &path).is_ok() => url,
+            _ => "",
+        };
         let exceptions = options.value("no_proxy").and_then(Value::as_array).into_iter().flatten();
         let no_proxy = Vec::from_iter(exceptions.filter_map(Value::as_str)).join(",");
         let field = "http_proxy_password".parse().ok()?;
         let password = options
             .value("http_proxy_password")
             .and_then(|sealed| replica.open(&path, &field, sealed).ok());
+        // The secret completes a URL that has a user but no password.
         let url = match (url.rsplit_once('@'), password.as_ref().and_then(Value::as_str)) {
             (Some((user, host)), Some(password)) if split_proxy_password(url).is_none() => {
-                format!("{user}:{}@{host}", url_encoded(password, false))
+                let keep_slashes = false;
+                format!("{user}:{}@{host}", url_encoded(password, keep_slashes))
             }
             _ => url.to_owned(),
         };
@@ -117,7 +121,8 @@ impl Egress {
         let connecting = async {
             let origin = Origin::of(proxy.uri())?;
             let stream = Box::new(self.connect_tcp(&origin.host, origin.port).await?);
-            self.secure(stream, &origin, None, true).await
+            let is_verified = true;
+            self.secure(stream, &origin, None, is_verified).await
         };
         connecting
             .await

@@ -32,6 +32,9 @@ const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of bytes read from the server per connection.
 const READ_BYTES_MAX: u64 = 256 * 1024;
 
+/// Length of the code with which each line of a reply starts.
+const REPLY_CODE_BYTES: usize = 3;
+
 /// A recipient that the server refused, while it accepted the mail for others.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the mail server refused the recipient {address}: {reply}")]
@@ -64,9 +67,9 @@ impl Egress {
             let credentials = Credentials::new(user, to.password.clone().unwrap_or_default());
             connection.auth(DEFAULT_MECHANISMS, &credentials).await?;
         }
-        let refused = send_to_recipients(&mut connection, mail).await?;
+        let refusals = send_to_recipients(&mut connection, mail).await?;
         let _ = timeout(QUIT_TIMEOUT, connection.quit()).await;
-        Ok(refused)
+        Ok(refusals)
     }
 
     /// Connects, encrypts as configured, and sends `EHLO`.
@@ -101,7 +104,8 @@ impl Egress {
         to: &Smtp,
     ) -> Result<TlsStream<TcpStream>, ConnectionError> {
         let plain_hint = "set mode=starttls, as port 587 and most servers on port 25 expect";
-        let secured = self.roots.handshake(stream, &to.server, true).await;
+        let verify_certificate = true;
+        let secured = self.roots.handshake(stream, &to.server, verify_certificate).await;
         secured.map_err(|error| tls::describe_failure(&error, plain_hint))
     }
 }
@@ -115,7 +119,7 @@ async fn request_starttls(stream: &mut TcpStream, hello: &ClientId) -> Result<()
     for command in [String::new(), format!("EHLO {hello}\r\n"), "STARTTLS\r\n".to_owned()] {
         writer.write_all(command.as_bytes()).await?;
         let mut line = Vec::new();
-        while line.get(3).is_none_or(|separator| *separator == b'-') {
+        while line.get(REPLY_CODE_BYTES).is_none_or(|separator| *separator == b'-') {
             line.clear();
             if lines.read_until(b'\n', &mut line).await? == 0 {
                 return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
@@ -123,7 +127,7 @@ async fn request_starttls(stream: &mut TcpStream, hello: &ClientId) -> Result<()
         }
         if !line.starts_with(b"2") {
             // The address comes from the settings, so quote only what is an SMTP reply.
-            let is_reply = line[..3].iter().all(u8::is_ascii_digit);
+            let is_reply = line[..REPLY_CODE_BYTES].iter().all(u8::is_ascii_digit);
             let reply = if is_reply {
                 one_line(&String::from_utf8_lossy(&line))
             } else {
@@ -192,7 +196,8 @@ fn describe_reply(error: &smtp::Error) -> String {
 
 impl From<smtp::Error> for DeliveryError {
     fn from(error: smtp::Error) -> Self {
-        let kind = error.status().map_or(FailureKind::Unreachable, |_| FailureKind::Refused);
+        let kind =
+            if error.status().is_some() { FailureKind::Refused } else { FailureKind::Unreachable };
         Self { why: format!("the mail server rejected the mail: {}", describe_reply(&error)), kind }
     }
 }

@@ -22,8 +22,10 @@ const FOLLOW_OUTAGE_MAX: Duration = Duration::from_secs(15 * 60);
 /// The same for a command that has started the task. It covers a restart of the agent.
 const COMMAND_OUTAGE_MAX: Duration = Duration::from_secs(10);
 
-/// Minimum time between requests: for a job, and where the agent may not wait for news.
+/// Minimum time between requests for a job.
 const JOB_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The same during an outage, and for a task that is no job, where the agent may answer at once.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 const BAR_COLUMNS: usize = 20;

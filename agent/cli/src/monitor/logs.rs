@@ -69,6 +69,7 @@ pub(crate) async fn print_guest_log(
     print_log(request, args, client, console).await
 }
 
+/// Prints a log. `request` builds a request from its fields `tail`, `since` and `after`.
 async fn print_log<O: Operation<Answer = JsonResponse<LogPage>>>(
     request: impl Fn(Option<u32>, Option<Since>, Option<String>) -> O,
     args: LogArgs,
@@ -100,7 +101,8 @@ async fn print_log<O: Operation<Answer = JsonResponse<LogPage>>>(
         if !is_burst {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let since = since.filter(|_| page.cursor.is_none());
+        // Once there is a cursor, it takes the place of `--since`.
+        let since = if page.cursor.is_some() { None } else { since };
         match client.call(&request(Some(LINES_MAX as u32), since, page.cursor.clone())).await {
             Ok(next) => {
                 page = next;

@@ -152,17 +152,18 @@ async fn follow_tasks(
     // Running tasks keep the window open until they end, so the status is filtered here.
     let status = request.status.take();
     // Tasks that were too old for the first page are not printed later either.
-    let oldest = page.next.clone().unwrap_or_default();
-    let mut printed = BTreeMap::<String, (u64, TaskStatus)>::new();
+    let oldest_id = page.next.clone().unwrap_or_default();
+    // The time in Unix milliseconds and the last status of each task, by its ID.
+    let mut seen = BTreeMap::<String, (u64, TaskStatus)>::new();
     let mut warned = BTreeSet::new();
     loop {
         for missing in page.missing.iter().filter(|missing| !warned.contains(&missing.node)) {
             console.warn(&missing.message);
         }
         warned = page.missing.into_iter().map(|missing| missing.node).collect();
-        for task in page.tasks.iter().rev().filter(|task| task.record.id >= oldest) {
+        for task in page.tasks.iter().rev().filter(|task| task.record.id >= oldest_id) {
             let state = (task.record.time_ms(), task.record.status);
-            let previous_state = printed.insert(task.record.id.clone(), state);
+            let previous_state = seen.insert(task.record.id.clone(), state);
             let is_selected = status.is_none_or(|status| status == task.record.status);
             if previous_state == Some(state) || !is_selected {
                 continue;
@@ -176,15 +177,15 @@ async fn follow_tasks(
 
         // The next round reaches back to the oldest task that is still running.
         let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
-        let running = page
+        let running_times_ms = page
             .tasks
             .iter()
             .filter(|task| task.record.status == TaskStatus::Running)
             .map(|task| task.record.time_ms());
-        let since_ms = running
-            .fold(now_ms.saturating_sub(OVERLAP_MS), u64::min)
-            .max(request.since.map_or(0, |since| since.ms(now_ms)));
-        printed.retain(|_, (time_ms, _)| *time_ms >= since_ms);
+        let wanted_since_ms = running_times_ms.fold(now_ms.saturating_sub(OVERLAP_MS), u64::min);
+        let previous_since_ms = request.since.map_or(0, |since| since.ms(now_ms));
+        let since_ms = wanted_since_ms.max(previous_since_ms);
+        seen.retain(|_, (time_ms, _)| *time_ms >= since_ms);
         request.since = Some(Since::At(since_ms));
         tokio::time::sleep(POLL_INTERVAL).await;
         page = send_or_retry(async || fetch(client, request.clone(), FOLLOWED_MAX).await, console)

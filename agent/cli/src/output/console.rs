@@ -307,8 +307,10 @@ impl Console {
                 () = &mut work => break,
                 _ = ticks.tick() => {
                     is_drawn = true;
-                    let progress = timeout(PROGRESS_EVERY, progress()).await.ok().flatten();
-                    let progress = progress.map_or_else(String::new, |far| format!(": {}", escape_controls(&far)));
+                    let progress = match timeout(PROGRESS_EVERY, progress()).await {
+                        Ok(Some(detail)) => format!(": {}", escape_controls(&detail)),
+                        Ok(None) | Err(_) => String::new(),
+                    };
                     let passed = HumanDuration(Duration::from_secs(begun.elapsed().as_secs()));
                     let _ = write!(self.err, "{CLEAR_LINE}{activity}{progress} ... {passed}");
                     let _ = self.err.flush();

@@ -37,15 +37,17 @@ impl TimeArg {
 
     /// Parses a time, which is in `zone` unless it has an offset.
     fn parse(text: &str, zone: &TimeZone) -> Result<Self, ArgumentError> {
-        let local_ms = match Since::parse_with_zone(text)? {
-            (Since::At(ms), false) => ms,
-            (since, _) => return Ok(Self { since, local_offset_s: None }),
+        let (since, has_zone) = Since::parse_with_zone(text)?;
+        let local_ms = match since {
+            Since::At(ms) if !has_zone => ms,
+            _ => return Ok(Self { since, local_offset_s: None }),
         };
         if zone.is_unknown() {
             return Err(ArgumentError::UnknownTimeZone);
         }
-        let local = Timestamp::from_millisecond(local_ms.cast_signed());
-        let local = Offset::UTC.to_datetime(local.map_err(ArgumentError::from_value)?);
+        // The text was parsed as if it were in UTC, so UTC gives back its date and time of day.
+        let timestamp = Timestamp::from_millisecond(local_ms.cast_signed());
+        let local = Offset::UTC.to_datetime(timestamp.map_err(ArgumentError::from_value)?);
         let AmbiguousOffset::Unambiguous { offset } = zone.to_ambiguous_timestamp(local).offset()
         else {
             return Err(ArgumentError::AmbiguousTime);
@@ -97,10 +99,12 @@ impl FromStr for LifetimeArg {
             return Err(ArgumentError::Lifetime { not_a_span });
         }
         let end: TimeArg = text.parse()?;
-        let left =
-            (UNIX_EPOCH + Duration::from_millis(end.since.ms(0))).duration_since(SystemTime::now());
+        // The time is absolute, so `ms` ignores the current time that it is given.
+        let end_ms = end.since.ms(0);
+        let left = (UNIX_EPOCH + Duration::from_millis(end_ms)).duration_since(SystemTime::now());
         // A lifetime of 0 would mean "never expires".
         let seconds = left.map_err(|_| ArgumentError::PastTime)?.as_secs() + 1;
+        // `Span::seconds` clamps to the longest span.
         match Span::seconds(seconds) {
             span if span.duration().as_secs() == seconds => Ok(Self { span, end: Some(end) }),
             longest => Err(ArgumentError::DistantTime { longest }),

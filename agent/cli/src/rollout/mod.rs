@@ -155,7 +155,8 @@ pub(super) async fn run_rollout_command(
         super::habits::hint_if_verb(&request.command, meaning, "rollout status", console);
         return start(request, args.yes, args.detach, client, console).await;
     };
-    if has_selection || args.detach || request != StartRollout::default() {
+    let has_start_options = has_selection || args.detach || request != StartRollout::default();
+    if has_start_options {
         let message = "the options for starting a rollout do not apply here";
         let hint = "put the subcommand directly after `peerage rollout`";
         return Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into());
@@ -307,7 +308,10 @@ fn print_status(status: &RolloutStatus, console: &mut Console) -> CliResult {
     }
     console.print_table(&steps_table(status))?;
     let failed = status.steps.iter().find(|step| step.phase == StepPhase::Failed);
-    if let Some(node) = failed.filter(|_| status.drain).map(|step| to_single_line(&step.node)) {
+    if status.drain
+        && let Some(step) = failed
+    {
+        let node = to_single_line(&step.node);
         console.print_info(format_args!(
             "if `peerage node list` shows {node} in maintenance, `peerage node resume {node}` starts its guests"
         ));

@@ -65,10 +65,13 @@ fn summary_table(nodes: &[NodeUpdates]) -> Table {
     let mut table =
         Table::new(&["NODE", "PEERAGE", "UPDATES", "LISTS AGE", "REBOOT", "COMMANDS", "MESSAGE"]);
     for node in nodes {
-        let removals = node.removals.as_deref().filter(|removals| !removals.is_empty());
-        let removals =
-            removals.map(|removals| format!("an upgrade would remove {}", list_removals(removals)));
-        let message = Vec::from_iter(node.message.clone().into_iter().chain(removals)).join("; ");
+        let mut notes = Vec::from_iter(node.message.clone());
+        if let Some(removals) = node.removals.as_deref()
+            && !removals.is_empty()
+        {
+            notes.push(format!("an upgrade would remove {}", list_removals(removals)));
+        }
+        let message = notes.join("; ");
         let cells = [
             Some(node.node.clone()),
             node.version.clone(),

@@ -73,7 +73,9 @@ fn read_file_value(file: &Path, console: &mut Console) -> Result<String, ApiErro
 /// Prompts for a single-line secret.
 fn prompt_secret(field: &str, console: &mut Console) -> Result<String, CliError> {
     let typed = console.prompt_secret(field)?.unwrap_or_default();
-    if ["", "{"].contains(&typed.trim()) || typed.starts_with("-----BEGIN") {
+    // A pasted JSON or PEM file would be cut off after its first line.
+    let is_multi_line = typed.trim() == "{" || typed.starts_with("-----BEGIN");
+    if typed.trim().is_empty() || is_multi_line {
         let message = format!("{field} was not set: type it in one line");
         let hint = format!("pass a multi-line secret as {field}=@FILE");
         return Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into());
@@ -93,15 +95,15 @@ pub(crate) async fn read_assignments(
     let mut stdin_is_read = false;
     let secrets = secret_fields(path, client).await;
     for Assignment { field, source } in fields {
-        let is_variable = path.starts_with(PLUGINS) && is_provider_variable(&field);
-        let is_secret =
-            are_secret || secrets.contains(&field) || (is_variable && !is_public_variable(&field));
+        let is_dns_variable = path.starts_with(PLUGINS) && is_provider_variable(&field);
+        let is_secret_variable = is_dns_variable && !is_public_variable(&field);
+        let is_secret = are_secret || secrets.contains(&field) || is_secret_variable;
         let value = match source {
             AssignmentSource::Literal(text) => {
                 if is_secret {
                     warn_of_secret_argument(&field, console);
                 }
-                if is_variable { text.into() } else { parse_literal(path, &field, &text)? }
+                if is_dns_variable { text.into() } else { parse_literal(path, &field, &text)? }
             }
             AssignmentSource::File(file) if is_standard_stream(&file) => {
                 if is_secret && console.can_prompt() {
@@ -137,8 +139,9 @@ pub(super) async fn secret_fields(path: &str, client: &Client) -> BTreeSet<Strin
     // and most fields are not secret.
     let sections = client.call(&ListSections { section: path.to_owned() }).await;
     let sections = sections.unwrap_or_default();
-    let types = sections.iter().flat_map(|section| &section.types).flat_map(|kind| &kind.fields);
-    let fields = types.chain(sections.iter().flat_map(|section| &section.fields));
+    let type_fields =
+        sections.iter().flat_map(|section| &section.types).flat_map(|kind| &kind.fields);
+    let fields = type_fields.chain(sections.iter().flat_map(|section| &section.fields));
     let of_section = fields.filter(|field| field.secret).map(|field| field.name.clone());
     let stored =
         client.call(&GetDocument { path: path.to_owned(), ..GetDocument::default() }).await;

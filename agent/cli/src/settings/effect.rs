@@ -101,7 +101,9 @@ impl StoredOnly {
         }
         let Some(marks) = self.marks_at(path) else { return };
         let mut of_type = document_type(written).map(str::to_owned);
-        if of_type.is_none() && marks["fields"].get("").is_none() {
+        // The marked fields are listed by type, and under "" in a section without types.
+        let has_types = marks["fields"].get("").is_none();
+        if of_type.is_none() && has_types {
             let request = GetDocument { path: path.to_owned(), ..GetDocument::default() };
             let stored = client.call(&request).await.ok();
             of_type = stored.and_then(|stored| document_type(&stored.fields).map(str::to_owned));
@@ -153,11 +155,13 @@ fn likely_path<'s>(
     sections.into_iter().find_map(|(section, has_names)| {
         let (typed, rest) = split_like(path, section);
         let typed = typed.to_lowercase();
-        let is_near = typed.trim_end_matches('s') == section.trim_end_matches('s')
-            || section == "notify" && typed.starts_with("notification")
-            || section.len() >= FUZZY_BYTES_MIN
-                && strsim::damerau_levenshtein(&typed, section) == 1;
-        (is_near && has_names != rest.is_empty()).then(|| format!("{section}{rest}"))
+        let is_same_word = typed.trim_end_matches('s') == section.trim_end_matches('s');
+        let is_synonym = section == "notify" && typed.starts_with("notification");
+        let is_typo =
+            section.len() >= FUZZY_BYTES_MIN && strsim::damerau_levenshtein(&typed, section) == 1;
+        let is_near = is_same_word || is_synonym || is_typo;
+        let path_has_name = !rest.is_empty();
+        (is_near && path_has_name == has_names).then(|| format!("{section}{rest}"))
     })
 }
 
@@ -229,11 +233,11 @@ async fn await_warnings(
     )];
     while let Ok(statuses) = timeout_at(deadline + QUERY_GRACE, client.call(&request)).await {
         let statuses = statuses.ok()?;
-        let latest = statuses.iter().filter_map(|node| node.stamp.as_ref()).max();
+        let latest_stamp = statuses.iter().filter_map(|node| node.stamp.as_ref()).max();
         let mut nodes_by_problem = BTreeMap::<NodeProblem, Vec<&str>>::new();
         for status in &statuses {
             if is_meant_for_node(document, &documents, &marks, (&status.name, &status.id))
-                && let Some(problem) = node_problem(status, path, latest)
+                && let Some(problem) = node_problem(status, path, latest_stamp)
             {
                 nodes_by_problem.entry(problem).or_default().push(&status.name);
             }
@@ -287,19 +291,19 @@ enum NodeProblem<'s> {
 fn node_problem<'s>(
     status: &'s NodeApplyStatus,
     path: &str,
-    latest: Option<&String>,
+    latest_stamp: Option<&String>,
 ) -> Option<NodeProblem<'s>> {
     if !status.answered {
         return Some(NodeProblem::Failed("the node does not answer"));
     }
-    if status.stamp.as_ref() != latest {
+    if status.stamp.as_ref() != latest_stamp {
         return Some(NodeProblem::NotStarted("the change has not arrived yet"));
     }
     // The mirror, templates and hooks only pass the document on to other programs.
     let uses = status.uses.iter().filter(|usage| {
-        usage.by == path
-            || usage.by != "mirror"
-                && !["templates/", "hooks/"].iter().any(|prefix| usage.by.starts_with(prefix))
+        let only_passes_on = usage.by == "mirror"
+            || ["templates/", "hooks/"].iter().any(|prefix| usage.by.starts_with(prefix));
+        usage.by == path || !only_passes_on
     });
     if uses.clone().next().is_none() {
         return Some(NodeProblem::NotStarted("the node has not started to apply it"));
@@ -309,6 +313,7 @@ fn node_problem<'s>(
         true => Some(NodeProblem::Applying),
         false => usage.why.as_deref().map(NodeProblem::Failed),
     });
+    // The first failure takes precedence over anything that is still being applied.
     problems.min_by_key(|problem| *problem == NodeProblem::Applying)
 }
 

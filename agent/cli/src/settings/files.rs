@@ -161,8 +161,11 @@ pub(super) async fn print_diff(
     }
     for PlannedChange { path, set, unset, removed, was } in &applied.changes {
         console.print_line(&to_single_line(path))?;
-        let fields = set.keys().chain(unset).chain(was.keys().filter(|_| *removed));
-        for field in fields.collect::<BTreeSet<_>>() {
+        let mut fields: BTreeSet<_> = set.keys().chain(unset).collect();
+        if *removed {
+            fields.extend(was.keys());
+        }
+        for field in fields {
             for (sign, values) in [('-', was), ('+', set)] {
                 let Some(value) = values.get(field) else { continue };
                 let line = format!("  {sign} {}={}", to_single_line(field), format_value(value));

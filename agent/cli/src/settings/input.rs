@@ -64,7 +64,9 @@ fn settings_files(root: &Path) -> Result<Vec<PathBuf>, ApiError> {
             // The lock files of Emacs and the resource forks of macOS.
             let is_litter = name.starts_with(".#") || name.starts_with("._");
             if path.is_dir() {
-                pending.extend((!name.starts_with('.')).then_some(path));
+                if !name.starts_with('.') {
+                    pending.push(path);
+                }
             } else if !is_litter && DocumentFileFormat::from_extension(&path).is_some() {
                 files.push(path);
             } else if !is_litter && !path.exists() {

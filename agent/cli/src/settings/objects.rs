@@ -36,6 +36,9 @@ pub(crate) const NOTIFICATION: ObjectKind = ObjectKind {
     noun: "notification target or matcher",
 };
 
+/// The `if_match` value that requires the document not to exist.
+const NO_DOCUMENT: &str = "nothing";
+
 #[derive(Debug, Subcommand)]
 pub enum ObjectCommand {
     /// List the objects
@@ -125,7 +128,12 @@ impl ObjectKind {
         format!("{prefix}{}", name.strip_prefix(&prefix).unwrap_or(name))
     }
 
-    /// Fails unless the object exists, or with `is_new` unless it does not.
+    async fn require_existing(self, path: &str, client: &Client) -> CliResult {
+        let is_new = false;
+        self.check_existence(path, is_new, client).await
+    }
+
+    /// Fails if the object is missing, or with `is_new` if it exists.
     async fn check_existence(self, path: &str, is_new: bool, client: &Client) -> CliResult {
         let command = self.command;
         let name = &path[self.section.len() + 1..];
@@ -185,12 +193,12 @@ async fn dispatch(
         ObjectCommand::List => return list_objects(kind, client, console).await,
         ObjectCommand::Show { name } => {
             let path = kind.path_of(&name);
-            kind.check_existence(&path, false, client).await?;
+            kind.require_existing(&path, client).await?;
             return show::print_document(show::GetArgs::of_document(path), client, console).await;
         }
         ObjectCommand::Remove { name, options } => {
             let path = kind.path_of(&name);
-            kind.check_existence(&path, false, client).await?;
+            kind.require_existing(&path, client).await?;
             return remove_document(path, options, client, console).await;
         }
         ObjectCommand::Add { name, fields, wait } => (name, fields, Vec::new(), wait, true),
@@ -198,11 +206,12 @@ async fn dispatch(
     };
     let path = kind.path_of(&name);
     kind.check_existence(&path, is_new, client).await?;
+    let are_secret = false;
     let request = SetFields {
-        set: read_assignments(&path, fields, false, client, console).await?,
+        set: read_assignments(&path, fields, are_secret, client, console).await?,
         path,
         unset,
-        if_match: is_new.then(|| "nothing".to_owned()),
+        if_match: is_new.then(|| NO_DOCUMENT.to_owned()),
         wait: wait.wait,
         timeout: Some(wait.timeout),
         ..SetFields::default()
@@ -222,7 +231,9 @@ pub(super) async fn remove_document(
     if !confirmation.yes && console.can_prompt() {
         impact::warn(ListImpact::of_write(&path, Fields::new()), client, console).await;
     }
-    if !attached_guests::confirm_removal(&path, confirmation.yes, client, console).await? {
+    let has_asked =
+        attached_guests::confirm_removal(&path, confirmation.yes, client, console).await?;
+    if !has_asked {
         confirmation.ask(&format!("Remove {path} from all nodes?"), console)?;
     }
     let request = RemoveDocument { path, force, wait, timeout: Some(timeout), if_match: None };

@@ -63,6 +63,7 @@ pub(super) async fn apply(
         ));
     }
     let applied = send_all(requests, client, console).await?;
+    // The pruning request has counted the kept documents a second time, as unchanged.
     Ok(Applied { unchanged: applied.unchanged.saturating_sub(named_twice), ..applied })
 }
 

@@ -128,10 +128,13 @@ fn fields_table(fields: &Fields, meta: Option<&BTreeMap<String, FieldMeta>>) -> 
     };
     for (field, value) in fields {
         let value = format_value(value);
-        match meta.map(|meta| meta.get(field)) {
-            None => table.add_row([field, &value]),
-            Some(None) => table.add_row([field, &value, "-", "-", "-"]),
-            Some(Some(meta)) => {
+        let Some(meta_by_field) = meta else {
+            table.add_row([field, &value]);
+            continue;
+        };
+        match meta_by_field.get(field) {
+            None => table.add_row([field, &value, "-", "-", "-"]),
+            Some(meta) => {
                 table.add_row([field, &value, &meta.stamp, &meta.writer, &meta.actor]);
             }
         }
@@ -209,7 +212,8 @@ pub(super) async fn print_document(
         ));
     }
     if let Some(fields) = &document.in_force {
-        console.print_info(match describe_change(fields, &[], false) {
+        let removed = false;
+        console.print_info(match describe_change(fields, &[], removed) {
             fields if fields.is_empty() => "no valid state is known".to_owned(),
             fields => format!("the last valid state: {fields}"),
         });

@@ -40,6 +40,7 @@ pub(super) async fn print_apply_status(
 /// a node that uses it, the nodes that only store it are not counted, since they would hide that.
 fn summarize(statuses: &[NodeApplyStatus]) -> String {
     let latest = statuses.iter().filter_map(|status| status.stamp.as_ref()).max();
+    // Numbers of nodes. `current` includes those that only store the document; `applied` does not.
     let mut current = 0;
     let mut unused = 0;
     let mut applied = 0;

@@ -155,8 +155,10 @@ fn map_openid(section: &Section) -> RealmOptions {
 }
 
 fn map_directory(section: &Section, kind: RealmType) -> RealmOptions {
-    let is_ldaps =
-        value(section, "mode").map_or(section.values("secure") == ["1"], |mode| mode == "ldaps");
+    let is_ldaps = match section.last("mode") {
+        Some(mode) => mode == "ldaps",
+        None => section.values("secure") == ["1"],
+    };
     let scheme = if is_ldaps { "ldaps" } else { "ldap" };
     let port = value(section, "port").map(|port| format!(":{port}")).unwrap_or_default();
     let [server, fallback_server] = ["server1", "server2"].map(|key| {
@@ -180,17 +182,17 @@ fn map_directory(section: &Section, kind: RealmType) -> RealmOptions {
     }
 }
 
-/// Combines the object classes in the key `classes`, or else `preset`, with the filter in `key`.
+/// Combines the object classes in `classes_key`, or else `preset`, with the filter in `filter_key`.
 fn map_filter(
     section: &Section,
-    classes: &str,
-    key: &str,
+    classes_key: &str,
+    filter_key: &str,
     preset: Option<String>,
 ) -> Option<String> {
-    let classes = section.list(classes).into_iter();
+    let classes = section.list(classes_key).into_iter();
     let classes = String::from_iter(classes.map(|class| format!("(objectClass={class})")));
     let base = if classes.is_empty() { preset? } else { format!("(|{classes})") };
-    Some(match value(section, key) {
+    Some(match value(section, filter_key) {
         Some(filter) if filter.starts_with('(') => format!("(&{base}{filter})"),
         Some(filter) => format!("(&{base}({filter}))"),
         None => base,

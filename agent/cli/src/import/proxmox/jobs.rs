@@ -72,10 +72,10 @@ pub(super) async fn import_jobs(
         };
         for (number, options) in (1..).zip(parts) {
             let id = if number == 1 { id.clone() } else { format!("{id:.60}-{number}") };
-            let is_other = existing.iter().any(|job| job.job == id && !is_same(job, &options));
+            let is_id_taken = existing.iter().any(|job| job.job == id && !is_same(job, &options));
             add_job(AddBackupJob { job: id, options }, &existing, client, report).await?;
             // The VMs may be divided differently by now, so a further part could repeat some.
-            if is_other {
+            if is_id_taken {
                 break;
             }
         }
@@ -131,9 +131,8 @@ fn map_job(
         return Err("it selects no VM".to_owned());
     }
     for (key, text) in &section.entries {
-        if !KNOWN_KEYS.contains(&key.as_str())
-            && (key.as_str(), text.as_str()) != ("mode", "snapshot")
-        {
+        let is_snapshot_mode = key == "mode" && text == "snapshot";
+        if !KNOWN_KEYS.contains(&key.as_str()) && !is_snapshot_mode {
             report.skip(&format!("{item} {key}"), "backup jobs have no such option");
         }
     }
@@ -182,6 +181,7 @@ fn map_targets(
     }
 
     let nodes = dir.guests_by_node(report);
+    // A named VMID stays if no node has it. Every other one is decided below.
     let mut vmids = named.clone();
     for (node, ids) in &nodes {
         for id in ids {

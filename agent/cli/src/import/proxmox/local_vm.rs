@@ -24,7 +24,9 @@ pub(super) struct Storages(Vec<Section>);
 impl Storages {
     /// Reads them. `import proxmox` reports what is wrong with the file.
     pub(super) fn read(dir: &ConfigDir) -> Self {
-        Self(dir.sections("storage.cfg", &mut Report::new(true)))
+        let is_dry_run = true;
+        let mut discarded_report = Report::new(is_dry_run);
+        Self(dir.sections("storage.cfg", &mut discarded_report))
     }
 
     /// Returns whether all nodes see the same data under a volume's name.
@@ -40,13 +42,19 @@ impl Storages {
         if volume.starts_with('/') {
             return Some(volume.into());
         }
-        let (id, name) = volume.split_once(':').filter(|_| !volume.contains(".."))?;
+        if volume.contains("..") {
+            return None;
+        }
+        let (id, name) = volume.split_once(':')?;
         let section = self.0.iter().find(|section| section.id == id);
         // The name of a linked clone starts with that of its base.
         let mut parts = name.rsplit('/');
         let file = parts.next()?;
-        let kind =
-            section.map(|section| section.kind.as_str()).or((id == "local").then_some("dir"))?;
+        let kind = match section {
+            Some(section) => section.kind.as_str(),
+            None if id == "local" => "dir",
+            None => return None,
+        };
         let path = match kind {
             "lvm" | "lvmthin" => format!("/dev/{}/{file}", section?.last("vgname")?),
             "zfspool" => format!("/dev/zvol/{}/{file}", section?.last("pool")?),

@@ -86,7 +86,7 @@ fn map_matcher(matcher: &Section, report: &mut Report) -> Draft {
     draft.set("target", matcher.list("target"));
     if draft.take("match-severity").is_some() {
         let mut severities = matcher.list("match-severity");
-        // Each line is a condition of its own.
+        // Each line is a condition of its own, and all must hold unless the mode is `any`.
         if matcher.values("mode") != ["any"] {
             let lines = matcher.values("match-severity");
             severities.retain(|severity| lines.iter().all(|line| line.contains(severity)));

@@ -55,6 +55,7 @@ impl Section {
 /// Parses a section file. A malformed line is reported by its number, as it may hold a secret.
 pub(super) fn parse_sections(file: &str, text: &str, report: &mut Report) -> Vec<Section> {
     let mut sections: Vec<Section> = Vec::new();
+    // Whether indented lines still belong to the last section.
     let mut is_open = false;
     for (number, line) in (1..).zip(text.lines()) {
         let content = line.trim();
@@ -65,6 +66,7 @@ pub(super) fn parse_sections(file: &str, text: &str, report: &mut Report) -> Vec
         if content.is_empty() {
             is_open = false;
         } else if line.starts_with(char::is_whitespace) {
+            // A key without a value is a flag that is set.
             let (key, value) = content.split_once(char::is_whitespace).unwrap_or((content, "1"));
             match sections.last_mut().filter(|_| is_open) {
                 Some(section) if is_key(key) => {

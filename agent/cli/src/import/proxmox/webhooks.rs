@@ -1,5 +1,6 @@
 //! Maps the fields of a webhook. Proxmox VE keeps them from ordinary users and peerage does not, so
-//! whatever may be a credential becomes a secret.
+//! whatever may be a credential becomes a secret. To *seal* a text is to move it to the field
+//! `secret`, and to leave the placeholder `{{secrets.NAME}}` in its place.
 
 use std::collections::BTreeSet;
 
@@ -17,6 +18,9 @@ const PLAIN_HEADERS: [&str; 8] =
 
 /// A longer word in a URL may be a token.
 const WORD_CHARS_MAX: usize = 8;
+
+/// A word in a URL that is no longer than this is ordinary whatever its characters, such as `v1`.
+const SHORT_WORD_CHARS_MAX: usize = 2;
 
 const BODY_STEP: &str = "Everyone who may read notify/ can read the body of a webhook. If one has a \
                          token, move it to the field `secret`: peerage guide notifications";
@@ -98,9 +102,12 @@ fn take_pairs(
 
 /// Removes `USER:PASSWORD@` from a URL, and returns it decoded. One with placeholders stays.
 fn take_login(url: &mut String) -> Option<String> {
-    let start = url.find("://")? + 3;
-    let (login, _) =
-        url[start..].split('/').next()?.rsplit_once('@').filter(|parts| !parts.0.contains("{{"))?;
+    let start = url.find("://")? + "://".len();
+    let authority = url[start..].split('/').next()?;
+    let (login, _) = authority.rsplit_once('@')?;
+    if login.contains("{{") {
+        return None;
+    }
     let decoded = decode_percent(login);
     let end = start + login.len();
     url.replace_range(start..=end, "");
@@ -109,11 +116,12 @@ fn take_login(url: &mut String) -> Option<String> {
 
 /// Seals the path and the query, unless they consist of ordinary words.
 fn seal_url(url: &str, secrets: &mut Map<String, Value>) -> String {
-    let host = url.find("://").map_or(0, |at| at + 3);
-    let Some(end) = url[host..].find(['/', '?']).map(|at| host + at + 1) else {
+    let host_start = url.find("://").map_or(0, |at| at + "://".len());
+    let Some(path_start) = url[host_start..].find(['/', '?']).map(|at| host_start + at + 1) else {
         return url.to_owned();
     };
-    url[..end].to_owned() + &seal_literals(&url[end..], "url", secrets, has_only_words)
+    url[..path_start].to_owned()
+        + &seal_literals(&url[path_start..], "url", secrets, has_only_words)
 }
 
 fn has_only_words(text: &str) -> bool {
@@ -122,8 +130,9 @@ fn has_only_words(text: &str) -> bool {
         return false;
     }
     text.split(['/', '?', '&', '=']).all(|word| {
-        word.len() <= 2
-            || word.len() <= WORD_CHARS_MAX && word.bytes().all(|byte| byte.is_ascii_lowercase())
+        let is_lowercase = word.bytes().all(|byte| byte.is_ascii_lowercase());
+        let chars_max = if is_lowercase { WORD_CHARS_MAX } else { SHORT_WORD_CHARS_MAX };
+        word.len() <= chars_max
     })
 }
 

@@ -28,6 +28,9 @@ const DAY_MS: u64 = 86_400_000;
 /// A backup is reported when it is older than this many days.
 const BACKUP_DAYS_MAX: u64 = 30;
 
+/// A certificate that ends soon is a failure instead of a warning when it has fewer days left.
+const CERT_DAYS_MIN: u64 = 7;
+
 /// Reports the VMs whose storage or network is gone, or is somewhere else.
 async fn check_vm_settings(client: &Client) -> Vec<Finding> {
     match client.call(&ListImpact::default()).await {
@@ -43,7 +46,7 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
     if status.datacenter.is_none() {
         return vec![Finding::ok("members", "this node is not in a cluster")];
     }
-    let backups = ListTasks {
+    let list_last_backup = ListTasks {
         action: Some("cluster.backup".to_owned()),
         status: Some(TaskStatus::Ok),
         // A backup from a clock that was ahead would look recent until its date.
@@ -57,7 +60,7 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
         client.call(&ListMembers {}),
         client.call(&list_certs),
         client.call(&list_approvals),
-        client.call(&backups),
+        client.call(&list_last_backup),
         client.call(&GetBackupSchedule {}),
         client.call(&ListFormerNodes {})
     );
@@ -210,7 +213,7 @@ fn check_cert_expiry(cert: &Cert) -> Option<Finding> {
         return None;
     }
     let days = left_ms / DAY_MS;
-    let level = if days < 7 { Level::Failed } else { Level::Warning };
+    let level = if days < CERT_DAYS_MIN { Level::Failed } else { Level::Warning };
     let message = format!("the certificate {name} expires within {} days", days + 1);
     Some(Finding { level, ..Finding::warning("certificates", message, remedy) })
 }

@@ -20,6 +20,7 @@ pub(super) async fn check_failover(client: &Client) -> Result<Vec<Finding>, ApiE
         let message = format!("{} has disarmed failover, so no VM fails over", order.by);
         let remedy = "when the work is done, run `peerage failover arm`";
         findings.push(Finding::warning(CHECK, message, remedy));
+        // That finding covers every disarmed VM that has no problem of its own.
         status.vms.retain(|vm| vm.lease != LeaseState::Disarmed || vm.problem.is_some());
     }
     for node in &status.nodes {
@@ -38,6 +39,7 @@ pub(super) async fn check_failover(client: &Client) -> Result<Vec<Finding>, ApiE
         findings.push(Finding::warning(CHECK, shortage.message(), remedy));
     }
 
+    // The VMs that are not ready come first, so that the limit cuts off the others.
     status.vms.sort_by_key(|vm| vm.is_ready);
     findings.extend(status.vms.iter().take(VMS_LISTED_MAX).map(check_vm));
     Ok(findings)

@@ -139,12 +139,14 @@ async fn check_nodes(own: &str, all: bool, client: &Client) -> Vec<Row> {
 
     let mut checks = vec![check_node(own, client.clone(), None)];
     for member in others.take(if all { usize::MAX } else { WITNESSES }) {
-        let client = direct.clone().through((!member.is_self).then_some(member.id.as_str()));
-        checks.push(check_node(&member.name, client, (!all).then(|| own.to_owned())));
+        let forward_to = if member.is_self { None } else { Some(member.id.as_str()) };
+        let peer = if all { None } else { Some(own.to_owned()) };
+        checks.push(check_node(&member.name, direct.clone().through(forward_to), peer));
     }
     stream::iter(checks).buffered(CONCURRENCY).concat().await
 }
 
+/// Runs the checks of the node `name`. With a `peer`, that node only probes the port of the peer.
 async fn check_node(name: &str, client: Client, peer: Option<String>) -> Vec<Row> {
     let findings = client.call(&CheckNode { peer }).await;
     let findings = findings.unwrap_or_else(|error| vec![not_checked(name, &error)]);

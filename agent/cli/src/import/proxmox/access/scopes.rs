@@ -181,16 +181,16 @@ fn add_resource_scopes(inventory: &Inventory, acl: &Acl, scopes: &mut Vec<Scope>
     for (section, parent, roles) in
         [("storage/", "/storage/", STORAGE_ROLES), ("network/", "/sdn/zones/", ZONE_ROLES)]
     {
-        let imported = inventory.resources.iter().filter_map(|path| path.strip_prefix(section));
+        let imported_ids = inventory.resources.iter().filter_map(|path| path.strip_prefix(section));
         // Proxmox VE's zone IDs have no hyphen, so this suffix is one that the import added.
-        let imported = BTreeMap::from_iter(imported.map(|id| match section {
+        let imported_by_pve_id = BTreeMap::from_iter(imported_ids.map(|id| match section {
             "network/" => (id.trim_end_matches("-zone").to_owned(), id),
             _ => (id.to_owned(), id),
         }));
-        let ids = imported.keys().map(String::as_str);
+        let ids = imported_by_pve_id.keys().map(String::as_str);
         let named: Vec<&str> = named_below(acl, parent);
         for id in BTreeSet::from_iter(ids.chain(named)) {
-            let name = imported.get(id);
+            let name = imported_by_pve_id.get(id);
             let problem = name.is_none().then(|| format!("{section}{id} was not imported"));
             let path = format!("/settings/{section}{}", name.copied().unwrap_or(id));
             let source = format!("{parent}{id}");

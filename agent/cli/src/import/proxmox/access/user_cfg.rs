@@ -89,20 +89,23 @@ impl UserConfig {
     }
 
     fn add_record(&mut self, kind: &str, fields: [&str; 7], report: &mut Report) -> bool {
-        let [name, second, third, fourth, ..] = fields;
+        let name = fields[0];
         let item = format!("{kind} {name}");
         match kind {
             "group" => {
+                let [_, users, comment, ..] = fields;
                 let group = self.groups.entry(name.to_owned()).or_default();
-                group.users.extend(split_list(second).map(str::to_owned));
-                group.comment = decode_percent(third);
+                group.users.extend(split_list(users).map(str::to_owned));
+                group.comment = decode_percent(comment);
             }
             "role" => {
+                let [_, privilege_names, ..] = fields;
                 let privileges = self.roles.entry(name.to_owned()).or_default();
-                for name in split_list(second) {
+                for name in split_list(privilege_names) {
                     *privileges |= parse_privilege(name);
                 }
-                let unmapped = split_list(second).filter(|name| parse_privilege(name) == UNMAPPED);
+                let unmapped =
+                    split_list(privilege_names).filter(|name| parse_privilege(name) == UNMAPPED);
                 let unmapped = Vec::from_iter(unmapped).join(", ");
                 let mut reason = "its holders get the roles that match its privileges".to_owned();
                 if !unmapped.is_empty() {
@@ -111,11 +114,12 @@ impl UserConfig {
                 report.skip(&item, &reason);
             }
             "pool" => {
-                let guests = split_list(third).map(|id| format!("/vms/{id}"));
-                for path in guests.chain(split_list(fourth).map(|id| format!("/storage/{id}"))) {
+                let [_, comment, vmids, storages, ..] = fields;
+                let guests = split_list(vmids).map(|id| format!("/vms/{id}"));
+                for path in guests.chain(split_list(storages).map(|id| format!("/storage/{id}"))) {
                     self.acl.add_pool_member(name, path);
                 }
-                self.pools.insert(name.to_owned(), decode_percent(second));
+                self.pools.insert(name.to_owned(), decode_percent(comment));
             }
             "token" => report.skip(&item, "its secret cannot be imported: peerage token add"),
             _ => return false,

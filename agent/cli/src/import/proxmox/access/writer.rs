@@ -136,8 +136,8 @@ impl<'a> AccessWriter<'a> {
             let item = format!("user {name}");
             let is_active = user.enabled && (user.expires == 0 || user.expires > now);
             let existing = self.user(name).filter(|user| is_marked(&user.comment));
-            let is_imported = match existing.map(|user| user.enabled) {
-                Some(true) if !is_active => {
+            let is_imported = match existing {
+                Some(existing) if existing.enabled && !is_active => {
                     let reason = "it is enabled here, but disabled or expired in Proxmox VE";
                     self.report.record(Outcome::Kept, &item, reason);
                     true
@@ -162,6 +162,7 @@ impl<'a> AccessWriter<'a> {
         Ok(())
     }
 
+    /// Returns whether the user was added. `now` is in Unix seconds.
     async fn add_user(
         &mut self,
         name: &str,
@@ -214,7 +215,8 @@ impl<'a> AccessWriter<'a> {
                 has_extra_grant || self.group(name).is_some_and(|group| !group.groups.is_empty());
             for user in self.config.groups[name].users.intersection(&grantees.users) {
                 let item = format!("member {user} of {name}");
-                match self.group(name).filter(|_| self.user(user).is_some()) {
+                let is_existing_user = self.user(user).is_some();
+                match self.group(name).filter(|_| is_existing_user) {
                     Some(group) if group.users.contains(user) => {
                         self.report.record(Outcome::Unchanged, &item, "");
                     }
@@ -292,7 +294,8 @@ impl<'a> AccessWriter<'a> {
 
     /// Adds a role unless it exists. Returns whether it has the expected privileges.
     async fn add_role(&mut self, role: &TargetRole) -> Result<bool, ApiError> {
-        if role.rights.is_empty() {
+        let is_built_in = role.rights.is_empty();
+        if is_built_in {
             // A custom role can be older than the built-in one, and has its name then.
             let is_namesake =
                 |other: &Role| !other.built_in && other.name.eq_ignore_ascii_case(role.name);
