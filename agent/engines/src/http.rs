@@ -156,7 +156,9 @@ impl EngineHttpClient {
         let stream = connect_socket(place).await?;
         // Check who is listening, because a user can replace their socket with a symlink to root's
         // or another user's.
-        if source.user.is_some() && stream.peer_cred().ok().map(|peer| peer.uid()) != source.user {
+        if let Some(owner) = source.user
+            && !stream.peer_cred().is_ok_and(|peer| peer.uid() == owner)
+        {
             let why = format!("another user listens on {}", place.display());
             return Err(EngineError::failed(why));
         }

@@ -335,9 +335,10 @@ impl Driver for Incus {
     }
 
     async fn wait_for_change(&mut self) -> bool {
-        let Some((changed, reading)) = self.events.as_mut().filter(|_| !self.needs_relist) else {
-            return self.needs_relist;
-        };
+        if self.needs_relist {
+            return true;
+        }
+        let Some((changed, reading)) = &mut self.events else { return false };
         tokio::select! {
             () = changed.notified() => true,
             Some(Ok((key, state))) = self.retries.join_next() => {
@@ -390,6 +391,17 @@ fn instance_path(id: &str, suffix: &str) -> String {
 }
 
 fn to_guest(instance: Instance) -> Guest {
+    // The values of `StatusCode` in Incus's API.
+    const STOPPED: u32 = 102;
+    const RUNNING: u32 = 103;
+    const STARTING: u32 = 106;
+    const STOPPING: u32 = 107;
+    const ABORTING: u32 = 108;
+    const FREEZING: u32 = 109;
+    const FROZEN: u32 = 110;
+    const ERROR: u32 = 112;
+    const READY: u32 = 113;
+
     let starts_at_boot = instance.is_enabled("boot.autostart");
     let is_template = instance.is_enabled(TEMPLATE_KEY);
     let uuid = instance.created_as().map(|(_, uuid)| uuid.to_owned());
@@ -400,13 +412,13 @@ fn to_guest(instance: Instance) -> Guest {
     let is_vm = instance.r#type.as_deref() == Some("virtual-machine");
     let kind = if is_vm { Kind::Vm } else { Kind::Container };
     let state = match instance.status_code {
-        102 => State::Stopped,
-        103 | 113 => State::Running,
-        106 => State::Starting,
-        107 | 108 => State::Stopping,
-        // `Error` (112) means that QEMU lives, but is halted or does not respond (`statusCode` in
+        STOPPED => State::Stopped,
+        RUNNING | READY => State::Running,
+        STARTING => State::Starting,
+        STOPPING | ABORTING => State::Stopping,
+        // `ERROR` means that QEMU lives, but is halted or does not respond (`statusCode` in
         // Incus's `driver_qemu.go`).
-        109 | 110 | 112 => State::Paused,
+        FREEZING | FROZEN | ERROR => State::Paused,
         _ => State::Unknown,
     };
     // The engine has a key only for an address that it has chosen itself.
@@ -444,17 +456,20 @@ async fn read_events(
 ) -> io::Result<()> {
     loop {
         let opcode = socket.read_u8().await? & 0x0f;
-        let short = socket.read_u8().await? & 0x7f;
-        let length = match short {
+        // 126 and 127 announce that a 16-bit or a 64-bit length follows.
+        let short_length = socket.read_u8().await? & 0x7f;
+        let length = match short_length {
             126 => socket.read_u16().await?.into(),
             127 => socket.read_u64().await?,
-            short => short.into(),
+            _ => short_length.into(),
         };
         match opcode {
             CLOSE => return Ok(()),
-            PING if short < 126 => {
+            PING if short_length < 126 => {
                 // A client masks its frames. A key of zeros leaves the bytes as they are.
-                let mut pong = vec![0x80 | PONG, 0x80 | short, 0, 0, 0, 0];
+                const FIN: u8 = 0x80;
+                const MASKED: u8 = 0x80;
+                let mut pong = vec![FIN | PONG, MASKED | short_length, 0, 0, 0, 0];
                 (&mut socket).take(length).read_to_end(&mut pong).await?;
                 socket.write_all(&pong).await?;
             }

@@ -130,8 +130,9 @@ impl Driver for Libvirt {
     }
 
     async fn subscribe(&mut self) -> Result<(), EngineError> {
-        // Subscribe to the lifecycle events of all domains.
-        let arguments = XdrWriter::default().put_u32(0).put_u32(0);
+        const LIFECYCLE_EVENTS: u32 = 0;
+        const ANY_DOMAIN: u32 = 0;
+        let arguments = XdrWriter::default().put_u32(LIFECYCLE_EVENTS).put_u32(ANY_DOMAIN);
         require_connection(&mut self.rpc)?.call_procedure(REGISTER, arguments).await?.map(drop)
     }
 
@@ -242,7 +243,8 @@ async fn open_domain(site: &EngineSite, id: &str) -> Result<(LibvirtRpc, Domain)
 async fn open_connection(socket: &Path, access: Access) -> Result<LibvirtRpc, EngineError> {
     let mut rpc = LibvirtRpc::connect(socket).await?;
     let mut auth_types = rpc.call_procedure(AUTH_LIST, XdrWriter::default()).await??;
-    if auth_types.read_u32()? > 0 && auth_types.read_u32()? == POLKIT {
+    let auth_type_count = auth_types.read_u32()?;
+    if auth_type_count > 0 && auth_types.read_u32()? == POLKIT {
         rpc.call_procedure(AUTH_POLKIT, XdrWriter::default()).await??;
     }
     let open = |uri| XdrWriter::default().put_optional_string(Some(uri)).put_u32(access as u32);
@@ -261,8 +263,10 @@ async fn close_connection(mut rpc: LibvirtRpc) {
 
 /// Lists the domains that match `flags`, sorted.
 async fn list_domains(rpc: &mut LibvirtRpc, flags: u32) -> Result<Vec<Domain>, EngineError> {
-    let mut reply =
-        rpc.call_procedure(LIST, XdrWriter::default().put_u32(1).put_u32(flags)).await??;
+    let need_results = 1;
+    let mut reply = rpc
+        .call_procedure(LIST, XdrWriter::default().put_u32(need_results).put_u32(flags))
+        .await??;
     let count = (reply.read_u32()? as usize).min(GUESTS_MAX + 1);
     let mut domains =
         (0..count).map(|_| Domain::decode(&mut reply)).collect::<Result<Vec<_>, _>>()?;
@@ -304,18 +308,31 @@ fn attribute<'e>(element: &'e str, name: &str) -> Option<&'e str> {
 
 /// Maps a `virDomainState` and its reason to a state and virsh's label for it.
 fn map_domain_state(state: u32, reason: u32) -> (State, &'static str) {
+    const RUNNING: u32 = 1;
+    const BLOCKED: u32 = 2;
+    const PAUSED: u32 = 3;
+    const SHUTTING_DOWN: u32 = 4;
+    const SHUT_OFF: u32 = 5;
+    const CRASHED: u32 = 6;
+
+    // The meaning of a reason depends on the state.
+    const PAUSED_IO_ERROR: u32 = 5;
+    const PAUSED_CRASHED: u32 = 10;
+    const PAUSED_STARTING_UP: u32 = 11;
+    const SHUT_OFF_CRASHED: u32 = 3;
+
     match (state, reason) {
-        (1, _) => (State::Running, "running"),
-        (2, _) => (State::Running, "idle"),
-        (3, 11) => (State::Starting, "paused (starting up)"),
-        (3, 5) => (State::Paused, "paused (I/O error)"),
-        (3, 10) => (State::Paused, "paused (crashed)"),
-        (3, _) => (State::Paused, "paused"),
-        (4, _) => (State::Stopping, "in shutdown"),
-        (5, 3) => (State::Crashed, "shut off (crashed)"),
-        (5, _) => (State::Stopped, "shut off"),
+        (RUNNING, _) => (State::Running, "running"),
+        (BLOCKED, _) => (State::Running, "idle"),
+        (PAUSED, PAUSED_STARTING_UP) => (State::Starting, "paused (starting up)"),
+        (PAUSED, PAUSED_IO_ERROR) => (State::Paused, "paused (I/O error)"),
+        (PAUSED, PAUSED_CRASHED) => (State::Paused, "paused (crashed)"),
+        (PAUSED, _) => (State::Paused, "paused"),
+        (SHUTTING_DOWN, _) => (State::Stopping, "in shutdown"),
+        (SHUT_OFF, SHUT_OFF_CRASHED) => (State::Crashed, "shut off (crashed)"),
+        (SHUT_OFF, _) => (State::Stopped, "shut off"),
         // With `<on_crash>preserve</on_crash>`, QEMU lives on and keeps the guest's memory.
-        (6, _) => (State::Paused, "crashed (preserved)"),
+        (CRASHED, _) => (State::Paused, "crashed (preserved)"),
         (PM_SUSPENDED, _) => (State::Paused, ASLEEP),
         _ => (State::Unknown, "no state"),
     }

@@ -101,9 +101,9 @@ fn lxc_log_file(place: &Path, name: &str) -> Result<PathBuf, EngineError> {
 fn read_lxc_config(path: &Path) -> io::Result<String> {
     // The helper reads the file that this one names, so nobody else may be able to write it.
     let (file, metadata) = open_regular(path)?;
-    if metadata.mode() & 0o022 != 0
-        || ![0, rustix::process::geteuid().as_raw()].contains(&metadata.uid())
-    {
+    let others_can_write = metadata.mode() & 0o022 != 0;
+    let has_trusted_owner = [0, rustix::process::geteuid().as_raw()].contains(&metadata.uid());
+    if others_can_write || !has_trusted_owner {
         return Err(io::Error::other("users other than root can write it"));
     }
     io::read_to_string(file.take(FILE_BYTES_MAX))
@@ -113,8 +113,11 @@ fn read_lxc_config(path: &Path) -> io::Result<String> {
 pub(super) fn open_regular(path: &Path) -> io::Result<(File, fs::Metadata)> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
-    let metadata = Some(file.metadata()?).filter(fs::Metadata::is_file);
-    Ok((file, metadata.ok_or_else(|| io::Error::other("it is not a regular file"))?))
+    let metadata = file.metadata()?;
+    if !metadata.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    Ok((file, metadata))
 }
 
 fn read_file(

@@ -32,6 +32,7 @@ impl Lxc {
 
 impl GuestScanner for Lxc {
     fn scan_guests(&mut self) -> Result<Vec<Guest>, EngineError> {
+        // Report an unreadable directory, which `sorted_entries` would show as empty.
         fs::read_dir(&self.folder).map_err(|error| EngineError::from_io(&self.folder, &error))?;
         let mut folders = sorted_entries(&self.folder);
         // Keep a directory unless its `config` is known to be missing, because other users usually
@@ -42,6 +43,7 @@ impl GuestScanner for Lxc {
         let sockets =
             if folders.is_empty() { Vec::new() } else { fs::read(SOCKETS).unwrap_or_default() };
         let sockets = String::from_utf8_lossy(&sockets);
+        // A running container listens on the abstract socket `@FOLDER/command`.
         let running =
             sockets.lines().filter_map(|line| line.split_once(" @")?.1.strip_suffix("/command"));
         let running: Vec<&Path> = running.map(Path::new).collect();

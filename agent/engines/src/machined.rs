@@ -82,6 +82,7 @@ impl Driver for Machined {
         let Self { bus: Some(bus), signals: Some(signals), .. } = self else {
             return Ok(Vec::new());
         };
+        // Discard the queued signals, since this listing includes their changes.
         while signals.next().now_or_never().flatten().is_some() {}
         let guests = list_guests(bus).await?;
         self.has_machines = guests.iter().any(|guest| !guest.state.is_off());
@@ -100,6 +101,7 @@ impl Driver for Machined {
     }
 
     async fn ping(&mut self) -> Result<(), EngineError> {
+        // A ping would keep an idle daemon from exiting, or start it again.
         if self.has_machines {
             self.connected_bus()?
                 .call_method(MANAGER, "org.freedesktop.DBus.Peer.Ping", &())
@@ -118,14 +120,18 @@ impl Driver for Machined {
 async fn list_guests(bus: &Bus) -> Result<Vec<Guest>, EngineError> {
     let reply =
         bus.call_method(MANAGER, "org.freedesktop.machine1.Manager.ListMachines", &()).await?;
+    // Each has its name, class, registering service and object path.
     let machines: Vec<(String, String, String, OwnedObjectPath)> =
         reply.body().deserialize().map_err(bus_error)?;
     let reply =
         bus.call_method(MANAGER, "org.freedesktop.machine1.Manager.ListImages", &()).await?;
     let images: Vec<(String, String, bool, u64, u64, u64, OwnedObjectPath)> =
         reply.body().deserialize().map_err(bus_error)?;
-    let images: Vec<&str> =
-        images.iter().map(|image| &*image.0).filter(|name| !name.starts_with('.')).collect();
+    let image_names: Vec<&str> = images
+        .iter()
+        .map(|(name, ..)| name.as_str())
+        .filter(|name| !name.starts_with('.'))
+        .collect();
     let mut guests = Vec::new();
     // Skip the host itself, and libvirt's VMs, which the libvirt driver lists.
     let guest_machines = machines
@@ -141,10 +147,11 @@ async fn list_guests(bus: &Bus) -> Result<Vec<Guest>, EngineError> {
         let kind = if class == "vm" { Kind::Vm } else { Kind::Container };
         let guest =
             guest_from_properties(name, kind, reply.body().deserialize().map_err(bus_error)?);
-        guests.push(Guest { is_transient: !images.contains(&name.as_str()), ..guest });
+        guests.push(Guest { is_transient: !image_names.contains(&name.as_str()), ..guest });
     }
-    let stopped =
-        images.iter().filter(|image| !machines.iter().any(|machine| machine.0 == **image));
+    let stopped = image_names
+        .iter()
+        .filter(|image| !machines.iter().any(|(name, ..)| name.as_str() == **image));
     let stopped = stopped.map(|name| {
         Guest::new(Engine::Machined, name, name, Kind::Container, State::Stopped, "image")
     });
@@ -221,10 +228,11 @@ async fn start_machine(bus: &Bus, name: &str) -> Result<PowerOutcome, EngineErro
         .call_method(manager, "org.freedesktop.systemd1.Manager.StartUnit", &(&unit, "fail"))
         .await?;
     let job: OwnedObjectPath = reply.body().deserialize().map_err(bus_error)?;
-    let state = ("org.freedesktop.systemd1.Job", "State");
+    let state_property = ("org.freedesktop.systemd1.Job", "State");
     let job = (SYSTEMD, job.as_str());
     // The job's object disappears when the job has ended.
-    while bus.call_method(job, "org.freedesktop.DBus.Properties.Get", &state).await.is_ok() {
+    while bus.call_method(job, "org.freedesktop.DBus.Properties.Get", &state_property).await.is_ok()
+    {
         sleep(JOB_POLL_INTERVAL).await;
     }
     match bus.unit_active_state(&unit).await?.as_str() {

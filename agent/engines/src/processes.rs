@@ -230,7 +230,7 @@ pub(super) fn is_stopped(pid: u32) -> bool {
     read_proc_status(pid).contains("\nState:\tT")
 }
 
-/// Returns whether a process is in a nested PID namespace.
+/// Returns whether a process is in a nested PID namespace: `NSpid:` then lists more than one pid.
 pub(super) fn is_in_container(pid: u32) -> bool {
     read_proc_status(pid)
         .lines()
@@ -324,7 +324,8 @@ fn parse_keyed_number(text: &str, key: &str) -> Option<u64> {
 /// Returns the MAC address from which a link-local address was derived (RFC 4291, appendix A).
 fn mac_from_link_local(address: Ipv6Addr) -> Option<String> {
     let [.., a, b, c, 0xff, 0xfe, d, e, f] = address.octets() else { return None };
-    Some([a ^ 2, b, c, d, e, f].map(|byte| format!("{byte:02x}")).join(":"))
+    const UNIVERSAL_LOCAL_BIT: u8 = 2;
+    Some([a ^ UNIVERSAL_LOCAL_BIT, b, c, d, e, f].map(|byte| format!("{byte:02x}")).join(":"))
 }
 
 #[cfg(test)]

@@ -38,10 +38,9 @@ impl GuestScanner for Qemu {
         let mut before = std::mem::take(&mut self.processes);
         for pid in entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()) {
             let (scans, mut guest) = before.remove(&pid).unwrap_or_default();
-            if scans < INITIAL_SCANS
-                || guest.is_some()
-                || scans.wrapping_add(pid).is_multiple_of(RESCAN_INTERVAL)
-            {
+            // Adding the pid spreads the processes over the scans.
+            let is_rescan_due = scans.wrapping_add(pid).is_multiple_of(RESCAN_INTERVAL);
+            if scans < INITIAL_SCANS || guest.is_some() || is_rescan_due {
                 guest = read_guest(pid);
             }
             self.processes.insert(pid, (scans.wrapping_add(1), guest));

@@ -164,9 +164,12 @@ fn starts_pod(start: &str) -> bool {
 /// engine.
 fn container_in_exec_start(start: &str, engine: Engine) -> Option<&str> {
     let args = exec_start_words(start)?;
-    match args.iter().find(|word| ["run", "start"].contains(word))? {
-        _ if args[0].rsplit('/').next() != Some(engine.as_str()) => None,
-        &"run" => args.windows(2).find(|pair| pair[0] == "--name").map(|pair| pair[1]),
+    let verb = *args.iter().find(|word| ["run", "start"].contains(word))?;
+    if args[0].rsplit('/').next() != Some(engine.as_str()) {
+        return None;
+    }
+    match verb {
+        "run" => args.windows(2).find(|pair| pair[0] == "--name").map(|pair| pair[1]),
         _ => args.last().copied(),
     }
 }

@@ -92,19 +92,20 @@ pub(super) async fn watch_with(
         let _ = timeout(POLL_INTERVAL, driver.disconnect()).await;
 
         let has_lasted = begun.elapsed() > 2 * CALL_TIMEOUT && watcher.is_healthy();
-        let failures = if has_lasted { 0 } else { watcher.failures };
-        watcher.failures = failures.saturating_add(1);
+        let earlier_failures = if has_lasted { 0 } else { watcher.failures };
+        // Count this attempt as failed, unless an arm below resets the count.
+        watcher.failures = earlier_failures.saturating_add(1);
         match outcome {
             Ok(EngineSessionEnd::Idle) => {
                 watcher.failures = 0;
                 watcher.wait_for_change(EngineSite::change_mtimes, mtimes).await;
             }
-            Ok(EngineSessionEnd::Broken) => sleep(REOPEN.wait(failures)).await,
+            Ok(EngineSessionEnd::Broken) => sleep(REOPEN.wait(earlier_failures)).await,
             Err(error) if error.health == Health::Denied => return error,
             Err(EngineError { health, why }) => {
                 watcher.report_if_changed(Report::Trouble { health, why }).await;
                 let restart = watcher.wait_for_change(EngineSite::startup_mtimes, startup_mtimes);
-                if timeout(RETRY.wait(failures), restart).await.is_ok() {
+                if timeout(RETRY.wait(earlier_failures), restart).await.is_ok() {
                     watcher.failures = 0;
                 }
             }
@@ -136,9 +137,12 @@ impl EngineWatcher<'_> {
             let is_active = guests.iter().any(|guest| !guest.state.is_off());
             let is_transitioning =
                 guests.iter().any(|guest| matches!(guest.state, State::Starting | State::Stopping));
-            if idle_exit == IdleExit::Always
-                || (idle_exit == IdleExit::WhileNoGuestRuns && !is_active)
-            {
+            let may_disconnect = match idle_exit {
+                IdleExit::Never => false,
+                IdleExit::WhileNoGuestRuns => !is_active,
+                IdleExit::Always => true,
+            };
+            if may_disconnect {
                 // If events were followed, the saved modification times are stale. End as `Broken`,
                 // so that they are read again.
                 return Ok(if is_subscribed {
@@ -159,8 +163,11 @@ impl EngineWatcher<'_> {
             let wait = if is_transitioning { POLL_INTERVAL } else { PING_INTERVAL };
             loop {
                 match timeout(wait, driver.wait_for_change()).await {
-                    Ok(true) => break sleep(DEBOUNCE).await,
-                    Ok(false) => return Ok(EngineSessionEnd::Broken),
+                    Ok(has_changed) if has_changed => {
+                        sleep(DEBOUNCE).await;
+                        break;
+                    }
+                    Ok(_) => return Ok(EngineSessionEnd::Broken),
                     Err(_) if is_transitioning => break,
                     Err(_) if is_active && listed_at.elapsed() >= RELIST_INTERVAL => break,
                     Err(_) => with_call_timeout(driver.ping()).await?,

@@ -18,6 +18,7 @@ use tokio::sync::Mutex;
 use super::driver::{EngineError, connect_socket};
 
 const PROGRAM: u32 = 0x2000_8086;
+const PROTOCOL_VERSION: u32 = 1;
 const HEADER_BYTES: usize = 28;
 
 /// Maximum size of a packet, in bytes.
@@ -35,7 +36,13 @@ const OK: u32 = 0;
 const CONTINUE: u32 = 2;
 
 /// libvirt error codes that mean permission denied (virterror.h).
-const DENIED: [u32; 5] = [29, 45, 79, 88, 94];
+const DENIED: [u32; 5] = [
+    29, // VIR_ERR_OPERATION_DENIED
+    45, // VIR_ERR_AUTH_FAILED
+    79, // VIR_ERR_AUTH_CANCELLED
+    88, // VIR_ERR_ACCESS_DENIED
+    94, // VIR_ERR_AUTH_UNAVAILABLE
+];
 
 /// The types of a typed parameter (`virTypedParameterType`).
 const TYPE_INT: u32 = 1;
@@ -262,7 +269,8 @@ impl LibvirtStream {
 
 /// Encodes a packet from its procedure, type, serial and status. Stream data is not padded.
 fn encode_packet(program: u32, fields: [u32; 4], body: &[u8]) -> Vec<u8> {
-    let header = [(HEADER_BYTES + body.len()) as u32, program, 1].into_iter().chain(fields);
+    let header =
+        [(HEADER_BYTES + body.len()) as u32, program, PROTOCOL_VERSION].into_iter().chain(fields);
     [&header.fold(XdrWriter::default(), XdrWriter::put_u32).0, body].concat()
 }
 
@@ -313,11 +321,15 @@ impl PacketReader {
 /// Returns only the reason if peerage's hook has refused a start, or QEMU cannot open a disk. The
 /// command line before it would use up the length of a message.
 fn without_command_line(message: &str) -> &str {
-    let after_path = message.split_once("/qemu.d/peerage").map(|(_, rest)| rest);
-    let after_disk =
-        message.split_once(" -blockdev {").and_then(|(_, rest)| rest.split_once("}: "));
-    after_path
-        .and_then(|rest| rest.split_once(": "))
-        .or(after_disk)
-        .map_or(message, |(_, reason)| reason)
+    if let Some((_, after_hook)) = message.split_once("/qemu.d/peerage")
+        && let Some((_, reason)) = after_hook.split_once(": ")
+    {
+        return reason;
+    }
+    if let Some((_, after_option)) = message.split_once(" -blockdev {")
+        && let Some((_, reason)) = after_option.split_once("}: ")
+    {
+        return reason;
+    }
+    message
 }

@@ -44,6 +44,7 @@ const STARTUP_WAIT: Duration = Duration::from_secs(1);
 
 /// Name of the cache file that lists the containers run by systemd units.
 const UNITS: &str = "units";
+/// Name of the cache file with this node's last known guests.
 pub(super) const LAST_KNOWN: &str = "own";
 const SAVE_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -132,11 +133,12 @@ async fn save_guests_on_change(
     cache: FileCache,
     history: GuestHistory,
 ) -> Option<()> {
-    let mut saved = None;
+    let mut saved_digest = None;
     loop {
-        let unsaved = local_guests
-            .wait_for(|local| local.complete_digest().is_some_and(|digest| Some(digest) != saved));
-        saved = Some(unsaved.await.ok()?.summary.digest);
+        let unsaved = local_guests.wait_for(|local| {
+            local.complete_digest().is_some_and(|digest| Some(digest) != saved_digest)
+        });
+        saved_digest = Some(unsaved.await.ok()?.summary.digest);
         save_last_known_guests(&local_guests, &cache, history.node.now().wall_ms).await;
         sleep(SAVE_INTERVAL).await;
     }
@@ -189,7 +191,7 @@ impl CollectorTask {
     ) {
         let start = Instant::now();
         // The times of the next engine scan and the next load sample. Each is `None` while that job
-        // is running.
+        // is running, and `sample_at` also until there is a guest to sample.
         let mut scan_at = Some(start);
         let mut sample_at = None;
         let mut scan_count = 0;
@@ -197,7 +199,7 @@ impl CollectorTask {
         let mut last_full_sample = start;
         loop {
             let is_starting = self.local_guests.borrow().stage == InventoryStage::Starting;
-            let changed = tokio::select! {
+            let should_publish = tokio::select! {
                 () = self.local_guests.closed() => return,
                 () = sleep_until(start + STARTUP_WAIT), if is_starting => true,
                 Some((source, report)) = report_rx.recv() => {
@@ -206,8 +208,8 @@ impl CollectorTask {
                 }
                 Some(request) = request_rx.recv() => {
                     // The engine may just have been installed.
-                    if matches!(request, CollectorRequest::Relist(_)) {
-                        scan_at = scan_at.map(|_| Instant::now());
+                    if matches!(request, CollectorRequest::Relist(_)) && scan_at.is_some() {
+                        scan_at = Some(Instant::now());
                     }
                     self.handle_request(request);
                     true
@@ -241,7 +243,7 @@ impl CollectorTask {
                     }
                 },
             };
-            if !changed {
+            if !should_publish {
                 continue;
             }
             self.publish_inventory(start);

@@ -19,6 +19,9 @@ const ENTRIES_MAX: usize = 1000;
 /// displace all other events.
 const EVENT_RATE_LIMIT: RateLimit = RateLimit { per_second: 0.1, burst: 100.0 };
 
+/// The state in the event of a guest that is no longer listed.
+const GONE: &str = "gone";
+
 /// Why a running job makes a VM appear or disappear.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ChangeCause {
@@ -109,7 +112,7 @@ impl GuestHistory {
     /// not a change.
     pub(super) fn record_changes(&self, before: &Inventory, after: &Inventory) {
         for guest in &after.guests {
-            let was_listed = before
+            let has_engine_listed_before = before
                 .status(guest.source())
                 .is_some_and(|status| status.health == Health::Ok || status.known_ms.is_some());
             let text = match before.guest(&guest.full_key()) {
@@ -126,7 +129,7 @@ impl GuestHistory {
                 None if self.cause(guest) == Some(ChangeCause::Recovery) => {
                     format!("was recovered on this node, and is {}", guest.state)
                 }
-                None if was_listed => format!("was created, and is {}", guest.state),
+                None if has_engine_listed_before => format!("was created, and is {}", guest.state),
                 _ => continue,
             };
             self.record_change(guest, guest.state.as_str(), &text);
@@ -140,7 +143,7 @@ impl GuestHistory {
             } else {
                 "no longer exists"
             };
-            self.record_change(guest, "gone", text);
+            self.record_change(guest, GONE, text);
         }
     }
 
@@ -176,7 +179,7 @@ impl GuestHistory {
         let mut event = self.add_entry("guest", guest, &format!("it {text}"));
         event.message = format!("{} {text}", self.qualified_name(guest));
         event.data["state"] = json!(state);
-        if state != "gone" && guest.is_halted_by_error() {
+        if state != GONE && guest.is_halted_by_error() {
             event.data["halted"] = json!(true);
         }
         self.publish_within_limit(event);

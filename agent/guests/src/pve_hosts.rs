@@ -58,14 +58,17 @@ pub(super) async fn record_hosted_guests(
 /// Returns whether the records are up to date.
 async fn write_records(inventory: Arc<Inventory>, node: &Node, membership: &Membership) -> bool {
     let stamp = AuditStamp { by: membership.me, actor: Actor::agent(), at_ms: node.now().wall_ms };
-    let write = membership.replica.transact(Actor::agent(), false, move |replica, views| {
-        let hosted = views.access.pve_hosts().edit(&stamp.by, &inventory.guests);
-        let mut edits = reused_vmid_edits(replica, &views.access, &inventory.guests, &stamp);
-        let revoked =
-            Vec::from_iter(edits.iter().filter_map(|(path, _)| describe_grant(views, path)));
-        edits.extend(hosted);
-        if edits.is_empty() { Err(()) } else { Ok((revoked, edits)) }
-    });
+    let wants_receipt = false;
+    let write =
+        membership.replica.transact(Actor::agent(), wants_receipt, move |replica, views| {
+            let hosted = views.access.pve_hosts().edit(&stamp.by, &inventory.guests);
+            let mut edits = reused_vmid_edits(replica, &views.access, &inventory.guests, &stamp);
+            let revoked =
+                Vec::from_iter(edits.iter().filter_map(|(path, _)| describe_grant(views, path)));
+            edits.extend(hosted);
+            // `Err(())` skips the write, and comes back as `TransactionError::Decided`.
+            if edits.is_empty() { Err(()) } else { Ok((revoked, edits)) }
+        });
     match write.await {
         Ok((revoked, _)) => {
             for grant in revoked {

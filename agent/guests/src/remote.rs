@@ -108,6 +108,7 @@ struct CachedInventory {
     inventory: Arc<Inventory>,
     digest: u64,
     loads: Arc<[Load]>,
+    /// Identifies the measurement in `loads`, so that the node sends only a newer one.
     sample: u64,
     /// When the inventory was last known to be current, in Unix milliseconds.
     current_at_ms: u64,
@@ -216,7 +217,8 @@ impl RemoteInventories {
     pub(super) fn refresh(self: &Arc<Self>, node: NodeId) {
         self.update_entry(node, |entry| {
             if entry.task.as_ref().is_some_and(|task| !task.was_offline) {
-                self.spawn_poll_task(node, entry, false);
+                let was_offline = false;
+                self.spawn_poll_task(node, entry, was_offline);
             }
         });
     }
@@ -381,7 +383,7 @@ impl RemoteInventories {
     }
 
     /// Fetches a node's inventory from the other nodes that store copies of it, and caches the
-    /// newest copy with a valid signature.
+    /// newest copy with a valid signature. Returns `None` if there is no such copy.
     async fn fetch_from_replicas(&self, node: NodeId) -> Option<()> {
         let mut copies = self.collect_copies(node).await;
         copies.sort_by_key(|(signed, age_ms)| (Reverse(signed.edition), *age_ms));
@@ -394,6 +396,7 @@ impl RemoteInventories {
             Some(copy) if copy.digest == signed.digest => {
                 copy.current_at_ms = copy.current_at_ms.max(current_at_ms)
             }
+            // The cached inventory is newer than the replicas'.
             Some(copy) if copy.current_at_ms >= signed.at_ms => {}
             copy => {
                 self.notify_change(&inventory);
@@ -475,7 +478,9 @@ impl RemoteInventories {
     }
 
     fn update_entry(&self, node: NodeId, change: impl FnOnce(&mut RemoteNodeEntry)) {
-        self.lock_entries().get_mut(&node).map(change);
+        if let Some(entry) = self.lock_entries().get_mut(&node) {
+            change(entry);
+        }
     }
 
     fn lock_entries(&self) -> MutexGuard<'_, BTreeMap<NodeId, RemoteNodeEntry>> {

@@ -99,6 +99,7 @@ impl InventoryReplicator {
         }
         let Some(opened) = inventory.open(self.membership.datacenter) else { return false };
         let mut stored = self.lock_stored();
+        // A copy from a third node must be newer. The node itself may replace any edition.
         if from != node
             && stored.get(&node).is_some_and(|old| old.inventory.edition >= inventory.edition)
         {
@@ -194,7 +195,8 @@ impl InventoryReplicator {
 
     /// Offers the digest, and then the whole inventory if the replica lacks it.
     async fn push_inventory(&self, to: NodeId, holding: HeldInventory) {
-        if self.send_offer(Offer { to, holding, is_whole: false }).await == Some(false) {
+        let is_stored = self.send_offer(Offer { to, holding, is_whole: false }).await;
+        if is_stored == Some(false) {
             self.send_offer(Offer { to, holding, is_whole: true }).await;
         }
     }
@@ -283,10 +285,14 @@ impl InventoryReplicator {
         let roster = self.membership.roster();
         let me = self.membership.me;
         self.lock_stored().retain(|node, stored| {
-            let stays = roster.is_current(node)
-                && (!alive.contains_key(node)
-                    || replica_holders(*node, alive.keys().copied().chain([me]), QUERY_FANOUT)
-                        .contains(&me));
+            let stays = if !roster.is_current(node) {
+                false
+            } else if alive.contains_key(node) {
+                replica_holders(*node, alive.keys().copied().chain([me]), QUERY_FANOUT)
+                    .contains(&me)
+            } else {
+                true
+            };
             if !stays && stored.has_guests {
                 self.mark_unsaved();
             }

@@ -65,9 +65,12 @@ pub(super) async fn serve_guest_requests(
             bucket.refill(RATE_LIMIT, now);
             bucket.take()
         });
-        let (true, Ok(permit)) = (has_token, limits.permits.clone().try_acquire_owned()) else {
-            session.refuse_as_busy();
-            continue;
+        let permit = match limits.permits.clone().try_acquire_owned() {
+            Ok(permit) if has_token => permit,
+            _ => {
+                session.refuse_as_busy();
+                continue;
+            }
         };
         let limits = limits.clone();
         let local_guests = local_guests.clone();
@@ -118,6 +121,7 @@ async fn handle_session(
     timeout(TRANSFER_TIMEOUT, write).await.ok()?.ok()
 }
 
+/// Returns what has changed since the `digest` and the load `sample` that the peer has.
 async fn poll_inventory(
     mut local_guests: watch::Receiver<LocalGuests>,
     digest: Option<u64>,

@@ -36,12 +36,8 @@ impl Samples {
         for guest in inventory.guests.iter().filter(|guest| !guest.state.is_off()) {
             let key = guest.full_key();
             let sample = match self.0.remove(&key).filter(|before| before.pid == guest.pid) {
-                Some(before)
-                    if (!covers_all && !before.is_first)
-                        || before.at.elapsed() < CPU_INTERVAL_MIN =>
-                {
-                    before
-                }
+                Some(before) if !covers_all && !before.is_first => before,
+                Some(before) if before.at.elapsed() < CPU_INTERVAL_MIN => before,
                 before => Sample::measure(guest, before, &neighbours),
             };
             samples.0.insert(key, sample);
@@ -77,12 +73,13 @@ impl Sample {
     fn measure(guest: &Guest, before: Option<Self>, neighbours: &Neighbours) -> Self {
         let at = Instant::now();
         let usage = guest.pid.map(|pid| usage_of(pid, guest.kind)).unwrap_or_default();
-        let cpu = before.as_ref().and_then(|before| {
+        let cpu_permille = before.as_ref().and_then(|before| {
             let used = usage.cpu?.checked_sub(before.usage.cpu?)?;
             Some((used.div_duration_f64(at - before.at) * 1000.0).round() as u32)
         });
         let is_first = before.is_none();
         let network = match (guest.kind, guest.engine, guest.pid) {
+            // Docker and Podman list the addresses themselves.
             (Kind::Container, Engine::Docker | Engine::Podman, _) | (Kind::Container, _, None) => {
                 Network::default()
             }
@@ -96,6 +93,13 @@ impl Sample {
                 addresses => Network { addresses, macs: Vec::new() },
             },
         };
-        Self { pid: guest.pid, at, usage, load: Load(cpu, usage.memory_kib), network, is_first }
+        Self {
+            pid: guest.pid,
+            at,
+            usage,
+            load: Load(cpu_permille, usage.memory_kib),
+            network,
+            is_first,
+        }
     }
 }

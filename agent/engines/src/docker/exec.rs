@@ -40,6 +40,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Podman rejects a resize until the command has started.
 const RESIZE_ATTEMPTS_MAX: usize = 40;
 
+const EXIT_NOT_EXECUTABLE: i32 = 126;
+const EXIT_NOT_FOUND: i32 = 127;
+
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct CreatedExec {
@@ -147,7 +150,11 @@ async fn file_status(site: &EngineSite, container: &str, file: &str) -> Option<S
 
 impl ExecInstance {
     async fn check_running(self) -> bool {
-        self.poll_until(|_| true).await.is_ok_and(|state| state.running)
+        self.fetch_state().await.is_ok_and(|state| state.running)
+    }
+
+    async fn fetch_state(&self) -> Result<ExecState, EngineError> {
+        parse_json(self.call(Method::GET, "json").await?).await
     }
 
     async fn call(&self, method: Method, action: &str) -> Result<Bytes, EngineError> {
@@ -167,7 +174,7 @@ impl ExecInstance {
         is_wanted: fn(&ExecState) -> bool,
     ) -> Result<ExecState, EngineError> {
         loop {
-            match parse_json(self.call(Method::GET, "json").await?).await? {
+            match self.fetch_state().await? {
                 state if is_wanted(&state) => return Ok(state),
                 _ => sleep(POLL_INTERVAL).await,
             }
@@ -217,7 +224,8 @@ impl Attachment for DockerExec {
         })??;
         // Docker prints the cause to the command's stdout, which may go to a file. Podman resets the PID
         // at every exit.
-        if !self.is_podman && state.pid == 0 && matches!(state.exit_code, Some(126 | 127)) {
+        let never_started = !self.is_podman && state.pid == 0;
+        if never_started && matches!(state.exit_code, Some(EXIT_NOT_EXECUTABLE | EXIT_NOT_FOUND)) {
             return Err(GuestError::failed(
                 "Docker could not start the command: check that the container has that program",
             ));

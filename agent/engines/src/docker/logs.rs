@@ -60,15 +60,17 @@ impl ContainerLog<'_> {
         let mut tail = query.tail.max(1);
         let mut page = loop {
             match self.fetch(since_s, Some(tail)).await? {
-                (_, true) if tail > 1 => tail = tail.div_ceil(4),
+                (_, is_cut) if is_cut && tail > 1 => tail = tail.div_ceil(4),
                 (body, _) => break LogPage::from_docker(&body, query, parse_time_ms),
             }
         };
         // With times in whole seconds, the cursor must count all lines of the last second.
         let cursor = page.cursor.as_deref().and_then(DockerCursor::parse);
-        if let Some(cursor) =
-            cursor.filter(|cursor| cursor.is_whole_second() && cursor.lines >= tail)
-            && let (body, false) = self.fetch(cursor.seconds(), None).await?
+        if let Some(cursor) = cursor
+            && cursor.is_whole_second()
+            && cursor.lines >= tail
+            && let (body, is_cut) = self.fetch(cursor.seconds(), None).await?
+            && !is_cut
         {
             page = LogPage::from_docker(&body, query, parse_time_ms);
         }

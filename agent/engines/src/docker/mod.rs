@@ -190,7 +190,8 @@ impl Docker {
             self.client.request(Method::GET, &format!("{}{path}", self.prefix), "").await?;
         // If the engine no longer supports our API version, retry without a version prefix. The
         // engine then uses its own version.
-        if response.status() == StatusCode::BAD_REQUEST && !take(&mut self.prefix).is_empty() {
+        if response.status() == StatusCode::BAD_REQUEST && !self.prefix.is_empty() {
+            self.prefix.clear();
             response = self.client.request(Method::GET, path, "").await?;
         }
         parse_json(success_body(response)?).await
@@ -322,6 +323,7 @@ impl Driver for Docker {
         let reading = spawn(async move {
             let opening = async {
                 let stream = client.open_stream(Request::get(path)).await?;
+                // As in `get_json`, retry without the version prefix.
                 match stream.0.status() {
                     StatusCode::BAD_REQUEST => client.open_stream(Request::get("/events")).await,
                     _ => Ok(stream),
@@ -338,7 +340,11 @@ impl Driver for Docker {
             }
         });
         self.events = Some((ids, AbortOnDropHandle::new(reading)));
-        timeout(EVENT_HEADERS_WAIT, opened).await.ok().and_then(Result::ok).unwrap_or(Ok(()))
+        match timeout(EVENT_HEADERS_WAIT, opened).await {
+            Ok(Ok(result)) => result,
+            // Late headers are not an error: the task keeps waiting for them.
+            _ => Ok(()),
+        }
     }
 
     async fn list_guests(&mut self) -> Result<Vec<Guest>, EngineError> {
@@ -352,10 +358,13 @@ impl Driver for Docker {
     }
 
     async fn wait_for_change(&mut self) -> bool {
-        let Some((ids, _)) = self.events.as_mut().filter(|_| !self.needs_relist) else {
-            return self.needs_relist;
-        };
-        ids.recv().await.map(|id| self.inspections.remove(&id)).is_some()
+        if self.needs_relist {
+            return true;
+        }
+        let Some((ids, _)) = &mut self.events else { return false };
+        let Some(id) = ids.recv().await else { return false };
+        self.inspections.remove(&id);
+        true
     }
 
     async fn ping(&mut self) -> Result<(), EngineError> {

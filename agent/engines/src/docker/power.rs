@@ -43,13 +43,16 @@ async fn act_through_unit(
         return Ok(None);
     };
     let source = docker.site.source;
+    // The name of a rootless container ends in `@USER`, which the engine does not know.
     let name = order.name.split('@').next().unwrap_or_default();
     let pid = within(order, order.deadline(), docker.pid_of(name)).await?;
-    let running = pid.filter(|pid| *pid != 0);
-    let starts = order.action == Action::Start && running.is_none();
-    if systemd::unit_runs_container(source, unit, [name, &order.id], running).await?
-        || starts && systemd::unit_starts_pod(source, unit).await?
-    {
+    let running_pid = pid.filter(|pid| *pid != 0);
+    let mut is_controlled_by_unit =
+        systemd::unit_runs_container(source, unit, [name, &order.id], running_pid).await?;
+    if !is_controlled_by_unit && order.action == Action::Start && running_pid.is_none() {
+        is_controlled_by_unit = systemd::unit_starts_pod(source, unit).await?;
+    }
+    if is_controlled_by_unit {
         let outcome = systemd::control_unit(source.user, unit, order.action).await?;
         // A container that was started manually survives its unit. An error counts as stopped:
         // Podman returns one while it removes a container.
@@ -86,6 +89,7 @@ async fn act_through_api(
             Some(own_seconds),
             Duration::from_secs(own_seconds).clamp(order.deadline(), DEADLINE_MAX),
         ),
+        // A negative stop timeout means that the engine never kills the container.
         (_, Some(Err(_))) => (None, DEADLINE_MAX),
         // Without an explicit timeout, Podman kills a container immediately on restart.
         (_, None) if docker.is_podman => (Some(STOP_SECONDS), order.deadline()),
@@ -103,9 +107,9 @@ async fn act_through_api(
     }
     // Infer a kill from the elapsed time if there is no exit code to show it, as after a restart or
     // for an auto-removed container.
-    let has_code = order.action == Action::Stop && !host_config.auto_remove;
+    let has_exit_code = order.action == Action::Stop && !host_config.auto_remove;
     let is_late = seconds.is_some_and(|seconds| begun.elapsed().as_secs() >= seconds);
-    Ok(if is_late && !has_code { PowerOutcome::Killed } else { PowerOutcome::Done })
+    Ok(if is_late && !has_exit_code { PowerOutcome::Killed } else { PowerOutcome::Done })
 }
 
 /// Limits a call of an order that has no timeout. The caller enforces that of any other.

@@ -105,6 +105,7 @@ async fn to_websocket<S: AsyncRead + AsyncWrite + Unpin>(stream: S) -> WebSocket
     WebSocketStream::from_raw_socket(stream, Role::Client, Some(config)).await
 }
 
+/// Drains a socket that carries no data, because tungstenite answers pings only while it is read.
 fn read_pings(messages: impl Stream + Send + 'static) -> AbortOnDropHandle<usize> {
     AbortOnDropHandle::new(spawn(messages.count()))
 }
@@ -151,6 +152,7 @@ impl Attachment for IncusExec {
 
     async fn read(&self) -> Result<Option<(Channel, Bytes)>, GuestError> {
         match self.output.lock().await.next().await {
+            // After the last output, pass on the engine's error as if the command had printed it.
             None => {
                 Ok(self.finish().await?.map(|error| (Channel::Stderr, format!("{error}\n").into())))
             }

@@ -108,7 +108,9 @@ impl LibvirtAdmin {
 
     /// Returns a `<cpu>` with all of its features listed, as a domain of this type would get it.
     pub async fn expand_cpu(&mut self, kind: &str, cpu_xml: &str) -> Result<String> {
-        let arguments = q35_machine(kind).put_u32(1).put_string(cpu_xml).put_u32(EXPAND_FEATURES);
+        let cpu_count = 1;
+        let arguments =
+            q35_machine(kind).put_u32(cpu_count).put_string(cpu_xml).put_u32(EXPAND_FEATURES);
         self.call(BASELINE_HYPERVISOR_CPU, arguments).await?.read_string()
     }
 
@@ -122,6 +124,7 @@ impl LibvirtAdmin {
 
     /// Returns the state of a domain, if it exists.
     pub async fn state(&mut self, id: &VmId) -> Result<Option<DomainState>> {
+        // Keep `is_domain_missing` from seeing the error of an earlier call.
         self.0.error_code = 0;
         match self.read_state(id).await {
             Err(_) if self.is_domain_missing() => Ok(None),
@@ -227,6 +230,7 @@ impl LibvirtAdmin {
         let mut found = self.call(LOOKUP_BY_UUID, uuid).await?;
         let _name = found.read_string()?;
         let _uuid = found.read_opaque(16)?;
+        // An inactive domain has the id -1.
         let is_active = found.read_u32()? != u32::MAX;
 
         let xml = self.read_xml(id, INACTIVE | XML_SECURE).await?;

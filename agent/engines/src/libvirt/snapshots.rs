@@ -83,7 +83,8 @@ impl LibvirtAdmin {
 
     /// Ends the session of whoever has a domain's serial console. The caller must then disconnect.
     pub async fn take_console(&mut self, id: &VmId) -> Result<()> {
-        self.execute(OPEN_CONSOLE, domain(id).put_u32(0).put_u32(FORCE)).await
+        let default_device = 0;
+        self.execute(OPEN_CONSOLE, domain(id).put_u32(default_device).put_u32(FORCE)).await
     }
 
     /// Returns the names of a domain's checkpoints.
@@ -141,7 +142,8 @@ impl LibvirtAdmin {
     }
 
     async fn list_names(&mut self, procedure: u32, id: &VmId) -> Result<Vec<String>> {
-        let mut reply = self.call(procedure, domain(id).put_u32(1).put_u32(0)).await?;
+        let need_results = 1;
+        let mut reply = self.call(procedure, domain(id).put_u32(need_results).put_u32(0)).await?;
         let names = (0..reply.read_u32()?).map(|_| {
             let name = reply.read_string()?;
             let _domain = reply.read_string()?;
@@ -152,7 +154,7 @@ impl LibvirtAdmin {
     }
 }
 
-/// Encodes a snapshot or a checkpoint.
+/// Encodes a snapshot or a checkpoint: its name, then the name, UUID and numeric id of its domain.
 fn named(id: &VmId, name: &str) -> XdrWriter {
     XdrWriter::default()
         .put_string(name)

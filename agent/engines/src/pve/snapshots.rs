@@ -29,9 +29,14 @@ fn parse(config: &str) -> SnapshotList {
         if let Some(name) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
             sections.push(Snapshot { name: name.to_owned(), ..Snapshot::default() });
         }
-        let entry =
-            line.strip_prefix('#').map(|text| ("description", text)).or(line.split_once(": "));
-        let Some((section, (key, value))) = sections.last_mut().zip(entry) else { continue };
+        let (key, value) = if let Some(comment) = line.strip_prefix('#') {
+            ("description", comment)
+        } else if let Some(pair) = line.split_once(": ") {
+            pair
+        } else {
+            continue;
+        };
+        let Some(section) = sections.last_mut() else { continue };
         match key {
             "description" => {
                 let decoded = percent_decode_str(value).decode_utf8_lossy();
@@ -52,6 +57,7 @@ fn parse(config: &str) -> SnapshotList {
         }
     }
     let current = sections.remove(0).parent;
+    // Sections such as `[special:cloudinit]` and `[PENDING]` are not snapshots.
     sections.retain(|section| !section.name.contains(':') && section.name != "PENDING");
     SnapshotList { snapshots: sections, current, ..SnapshotList::default() }
 }

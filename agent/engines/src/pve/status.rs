@@ -108,8 +108,10 @@ fn find_qemu(pid: &str, pid_file: &Path) -> Option<Process> {
     // A killed QEMU leaves its pid file, and another process can get the pid. The times alone are
     // not conclusive, because the clock may have been stepped.
     let written = fs::metadata(pid_file).and_then(|file| file.modified()).ok()?;
-    let is_younger = matches!(process, Process::Alive { started: Some(at), .. } if at > written + START_TIME_SLACK);
-    (!is_younger || name.trim() == "kvm" || name.starts_with("qemu")).then_some(process)
+    let is_younger_than_file = matches!(process, Process::Alive { started: Some(at), .. } if at > written + START_TIME_SLACK);
+    let has_qemu_name = name.trim() == "kvm" || name.starts_with("qemu");
+    let is_pid_reused = is_younger_than_file && !has_qemu_name;
+    if is_pid_reused { None } else { Some(process) }
 }
 
 /// Returns a guest's state and status string.

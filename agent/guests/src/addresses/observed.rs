@@ -116,6 +116,7 @@ impl ObserverTask {
                 }
             };
             self.observed.0.send_modify(|observations| {
+                // Drop the hints of the VMs that have just left the list. Others may be yet to start.
                 observations.hints.retain(|id, _| next.contains_key(id) || !list.contains_key(id));
             });
             list = next;

@@ -138,7 +138,7 @@ impl Evacuation<'_> {
         let inventory = self.guests.inventory();
         let guest = inventory.guest(&GuestKey { engine: step.engine, key: step.key.clone() })?;
 
-        let is_paused = guest.engine == Engine::Libvirt
+        let is_paused_libvirt_vm = guest.engine == Engine::Libvirt
             && guest.state == State::Paused
             && !guest.is_migrating();
         let can_move = guest.is_manageable()
@@ -146,7 +146,7 @@ impl Evacuation<'_> {
         if !can_move || guest.state.is_off() {
             return None;
         }
-        if step.outcome != StepOutcome::Planned && !is_paused {
+        if step.outcome != StepOutcome::Planned && !is_paused_libvirt_vm {
             return None;
         }
         Some(guest.clone())

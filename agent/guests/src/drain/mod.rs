@@ -237,7 +237,7 @@ impl Drains {
             }
 
             // Migrate the guest if possible. It is stopped instead only if no node can take it.
-            let mut obstacle = None;
+            let mut why_not_migrated = None;
             if let Some(evacuation) = &mut evacuation
                 && let Some(vm) = evacuation.movable(step)
             {
@@ -245,7 +245,7 @@ impl Drains {
                 let is_stopped = || job.is_cancelled() || self.is_resume_waiting();
                 match evacuation.send(drain, &vm, &is_stopped).await {
                     Departure::Impossible(why) if step.outcome == StepOutcome::Planned => {
-                        obstacle = Some(why)
+                        why_not_migrated = Some(why)
                     }
                     departure => {
                         departure.describe(step);
@@ -258,7 +258,7 @@ impl Drains {
             let last_stopped = labels.stopped(&membership.me).last();
             let turn = last_stopped.map_or(0, |last| last.turn.saturating_add(1));
             self.stop_guest(drain, &guest, turn, step).await?;
-            if let Some(why) = obstacle {
+            if let Some(why) = why_not_migrated {
                 step.message = not_migrated(&step.message, &why);
             }
         }
@@ -382,7 +382,8 @@ impl Drains {
         for (number, stopped) in (1..).zip(labels.stopped(&membership.me).iter().rev()) {
             job.set_progress(number - 1, total);
             // Wait for the startup delay of the previous guest.
-            if timeout(delay, job.cancelled()).await.is_ok() {
+            let is_cancelled = timeout(delay, job.cancelled()).await.is_ok();
+            if is_cancelled {
                 steps.push(drain_step(
                     &stopped.guest,
                     &stopped.name,

@@ -155,14 +155,14 @@ impl Power {
         job.report(&format!("waiting for {engine} to {action} the guest"));
         let order = PowerOrder::new(before, action, request.timeout);
         let response_timeout = order.response_timeout();
-        let given = order.deadline();
+        let time_given = order.deadline();
         // Proxmox VE carries these out in the background, and the timeout covers only the shutdown.
         let is_deferred =
             before.is_ha_managed() || (engine == Engine::Pve && action == Action::Restart);
-        let deadline = Instant::now() + if is_deferred { response_timeout } else { given };
+        let deadline = Instant::now() + if is_deferred { response_timeout } else { time_given };
 
         let response = timeout(response_timeout, self.send_order(listed, order)).await;
-        let outcome = response.map_err(|_| self.no_answer_error(guest, given))??;
+        let outcome = response.map_err(|_| self.no_answer_error(guest, time_given))??;
         if outcome == PowerOutcome::NoUnit {
             let _ = self.collector.try_send(CollectorRequest::RemoveUnit(request.guest.clone()));
             let message = "neither the container nor its unit exists any more";
@@ -196,7 +196,7 @@ impl Power {
         let name = self.history.qualified_name(guest);
         let state = after.map_or(State::Unknown, |after| after.state);
         if outcome == PowerOutcome::Begun {
-            return Err(unfinished_error(before, &name, action, state, HumanDuration(given)));
+            return Err(unfinished_error(before, &name, action, state, HumanDuration(time_given)));
         }
         if !is_current(&listed, guest) {
             return Ok(format!(
@@ -236,6 +236,7 @@ impl Power {
     ) -> Result<(), ApiError> {
         let _lock = self.file_lock.lock().await;
         let now_ms = self.history.node.now().wall_ms;
+        // Each entry has the guest, the operation's id, and when it began.
         let mut recent: Vec<(GuestKey, String, u64)> = self.cache.read_items(OPERATIONS_FILE).await;
         recent.retain(|(.., at_ms)| now_ms.saturating_sub(*at_ms) < REMEMBERED_MS);
         if recent
@@ -298,6 +299,9 @@ fn unfinished_error(
 
 /// Returns what the request needs, given the guest's listed state. A stale state counts as unknown.
 fn requirement(listed: &LocalGuests, guest: &Guest, request: &PowerRequest) -> PowerRequirement {
-    let state = listed.state_of(&request.guest).filter(|_| is_current(listed, guest));
-    request.action.requirement(guest.engine, guest.kind, state.unwrap_or(State::Unknown))
+    let state = match listed.state_of(&request.guest) {
+        Some(state) if is_current(listed, guest) => state,
+        _ => State::Unknown,
+    };
+    request.action.requirement(guest.engine, guest.kind, state)
 }

@@ -108,14 +108,17 @@ fn parse(text: &str, path: &Path) -> Result<Table, AllowlistError> {
     })
 }
 
+/// Writes the merged allowlist, and renames the former file, which `has_entries` unless it is empty.
 fn save(text: &str, path: &Path, former_path: &Path, has_entries: bool) -> io::Result<()> {
     let former_mode = fs::metadata(former_path)?.mode();
     let mut mode = fs::metadata(path).map_or(former_mode, |metadata| metadata.mode()) & 0o777;
     if has_entries {
-        // The entries of hooks can have secrets.
+        // The entries of hooks can have secrets, so group and others get no more than the former
+        // file gave them.
         mode &= former_mode | 0o700;
     }
     let target = fs::canonicalize(path).unwrap_or(path.to_owned());
+    // One name may be a link to the other.
     if target == fs::canonicalize(former_path)? {
         return Err(io::ErrorKind::AlreadyExists.into());
     }
