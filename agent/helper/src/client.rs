@@ -115,7 +115,8 @@ impl HelperClient {
     /// Installs or compares generated files. The outcome has one result for each file.
     ///
     /// # Errors
-    /// If the helper did not respond, so the outcome is unknown.
+    /// The outer error means that the helper did not respond, so the outcome is unknown. The inner
+    /// one means that it is not running, or reported a failure of the whole request.
     pub async fn request_files(
         &self,
         request: &FilesRequest,
@@ -219,7 +220,9 @@ impl HelperClient {
                 None => NOT_RUNNING_MESSAGE.to_owned(),
             }));
         };
-        if let Some(name) = capability.filter(|name| capabilities.get(*name) != Some(&true)) {
+        if let Some(name) = capability
+            && capabilities.get(name) != Some(&true)
+        {
             return Err(HelperError::NotAllowed(format!(
                 "the helper of this node does not allow {name}: as root, run `peerage helper allow {name}`"
             )));
@@ -254,14 +257,14 @@ impl HelperClient {
         table: &str,
     ) -> Result<Option<String>, HelperError> {
         let name = table.strip_prefix("follow.").unwrap_or(table);
-        let has_command = ["hosts", "storage", "time", "trust"].contains(&name);
+        let has_allow_command = ["hosts", "storage", "time", "trust"].contains(&name);
         let off = format!("it is disabled on this node: as root, add [{table}] to {FILE}");
         match self.call(request).await? {
-            None if has_command => {
+            None if has_allow_command => {
                 Ok(Some(self.explain_absence(helper_absent_message(name)).to_string()))
             }
             None => Ok(Some(self.explain_absence(NOT_RUNNING_MESSAGE).to_string())),
-            Some(HelperResponse::Off) if has_command => {
+            Some(HelperResponse::Off) if has_allow_command => {
                 Ok(Some(format!("{off}, which `peerage helper allow {name}` adds")))
             }
             Some(HelperResponse::Off) => Ok(Some(off)),
@@ -325,8 +328,8 @@ impl HelperClient {
 
     async fn send_and_receive(&self, request: &Request) -> io::Result<HelperReply> {
         let stream = self.connect_and_send(request).await?;
-        let (first, socket) = receive_fd(&stream).await?;
-        let mut answer = vec![first];
+        let (first_byte, socket) = receive_fd(&stream).await?;
+        let mut answer = vec![first_byte];
         BufReader::new(stream).take(RESPONSE_BYTES_MAX).read_until(b'\n', &mut answer).await?;
         Ok((serde_json::from_slice(&answer)?, socket))
     }
@@ -371,6 +374,7 @@ fn helper_absent_message(capability: &str) -> String {
     )
 }
 
+/// Says how to allow an engine, and start the helper. `key` is a key of the `[guests]` table.
 fn not_running_message(source: Source, key: &str) -> String {
     format!(
         "to allow it, run `peerage helper allow guests` as root, or set `{key} = [\"{}\"]` in \

@@ -50,15 +50,15 @@ pub(super) struct ConsoleSpec {
 }
 
 impl ConsoleSpec {
-    /// Checks the allowlist, and returns a guest's engine. May block.
+    /// Checks the allowlist, and returns a guest's engine, or `None` for the host's console. A guest
+    /// console that `has_host_access` also needs `[shell]`. May block.
     pub(super) fn authorize(
         &self,
         has_host_access: bool,
     ) -> Result<Option<EngineSite>, GuestError> {
         let allowlist = Allowlist::read(&self.allowlist_path)?;
-        if allowlist.shell.is_none()
-            && (has_host_access || matches!(self.target, ConsoleTarget::Host))
-        {
+        let needs_shell = has_host_access || matches!(self.target, ConsoleTarget::Host);
+        if needs_shell && allowlist.shell.is_none() {
             return Err(GuestError::NotAllowed(SHELL_REMEDY.to_owned()));
         }
         let ConsoleTarget::Guest { guest, configured_path, .. } = &self.target else {
@@ -78,13 +78,15 @@ impl ConsoleSpec {
     /// Opens the console, and returns whether it gives access to the host.
     async fn open(&self) -> Result<(Box<dyn Attachment>, bool), GuestError> {
         self.request.validate().map_err(GuestError::failed)?;
-        match (&self.target, self.authorize(false)?) {
+        let with_host_access = true;
+        let without_host_access = false;
+        match (&self.target, self.authorize(without_host_access)?) {
             (ConsoleTarget::Guest { guest, may_access_host, .. }, Some(site)) => {
-                let may_access_host = *may_access_host && self.authorize(true).is_ok();
+                let may_access_host = *may_access_host && self.authorize(with_host_access).is_ok();
                 peerage_engines::open_console(&site, guest, &self.request, may_access_host).await
             }
             (ConsoleTarget::Host, _) if self.request.console == ConsoleKind::Shell => {
-                Ok((Box::new(start_host_shell(&self.request)?), true))
+                Ok((Box::new(start_host_shell(&self.request)?), with_host_access))
             }
             _ => Err(GuestError::failed("a node has only a console of the kind shell")),
         }

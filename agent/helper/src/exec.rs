@@ -62,7 +62,8 @@ pub(super) struct RunOptions<'a> {
     pub(super) reports_all_output: bool,
 }
 
-/// Runs a command to completion. Logs its output and returns the last line.
+/// Runs a command to completion. Logs its output and returns the last line, unless `options` say
+/// otherwise.
 ///
 /// # Errors
 /// If it cannot be started, times out or fails. The error has its last line of output.
@@ -136,27 +137,27 @@ pub(super) fn command_runner<'a>(
 /// Returns a function that logs a command's lines with their secrets masked. An overlong line is left
 /// out, because a secret would escape the mask where the line is split.
 fn masked_logger(name: String, mask: SecretMask) -> impl FnMut(&[u8]) {
-    let mut is_rest = false;
+    let mut is_continuation = false;
     move |line| {
         let is_split = line.len() as u64 == MASKED_LINE_MAX && !line.ends_with(b"\n");
         match String::from_utf8_lossy(line).trim() {
-            _ if is_rest => {}
+            _ if is_continuation => {}
             _ if is_split => info!("{name}: (a line that is too long to show)"),
             "" => {}
             text => info!("{name}: {}", mask.apply(text)),
         }
-        is_rest = is_split;
+        is_continuation = is_split;
     }
 }
 
 /// Returns a function that logs a command's lines, and keeps the last one, or all with `keeps_all`.
 /// An overlong line is not kept, because the agent could not recognize a secret in its pieces.
 fn plain_logger(name: String, kept: watch::Sender<String>, keeps_all: bool) -> impl FnMut(&[u8]) {
-    let mut is_rest = false;
+    let mut is_continuation = false;
     move |line| {
         let is_split = line.len() as u64 == LINE_MAX && !line.ends_with(b"\n");
-        let is_piece = is_rest || is_split;
-        is_rest = is_split;
+        let is_piece = is_continuation || is_split;
+        is_continuation = is_split;
 
         let line = String::from_utf8_lossy(line);
         let text = line.trim();

@@ -61,7 +61,8 @@ impl SectionTarget {
         let mut forms: Vec<_> = texts.iter().map(Text::document_name).collect();
         forms.dedup();
         let form = self.form.as_ref().or(forms.first());
-        if form.is_some_and(|form| !forms.contains(form)) && !texts.is_empty() {
+        let is_unknown_form = form.is_some_and(|form| !forms.contains(form));
+        if is_unknown_form && !texts.is_empty() {
             return Err(io::Error::other(format!("`form` must be one of {}", forms.join(", "))));
         }
         let chosen = texts.iter().filter(|text| Some(&text.document_name()) == form);

@@ -107,8 +107,8 @@ async fn prepare(
     };
     let folder = allowlist.dir_containing(&file.path, file.has_secrets)?.path.clone();
     check_path_characters(&file.path)?;
-    let forbidden = if file.has_secrets { !0o770 } else { !0o777 };
-    if file.mode & forbidden != 0 {
+    let forbidden_bits = if file.has_secrets { !0o770 } else { !0o777 };
+    if file.mode & forbidden_bits != 0 {
         return Err(RequestError::Invalid(format!(
             "{} cannot have the mode {:04o}: setuid, setgid and sticky bits are not allowed, and a \
              file with secrets must not be accessible to all users",
@@ -151,8 +151,9 @@ async fn replace_and_check(
     }
 
     // A single rename needs no backup, because nothing after it can fail.
+    let needs_backup = files.len() > 1 || !later_checks.is_empty();
     for file in files {
-        if files.len() > 1 || !later_checks.is_empty() {
+        if needs_backup {
             run_draft_step(&file.draft, FileDraft::back_up_previous).await?;
         }
         run_draft_step(&file.draft, FileDraft::rename_into_place).await?;

@@ -51,7 +51,7 @@ struct JobSpec {
     packages: Option<PackageJob>,
 }
 
-/// Returns the state directory of the helper with this allowlist, and creates it.
+/// Returns the state directory of the helper whose allowlist is at `config`, and creates it.
 pub(super) fn state_dir(config: &Path) -> io::Result<PathBuf> {
     let directory = match config == Path::new(FILE) {
         true => STATE_DIR.into(),
@@ -181,16 +181,17 @@ async fn run(
 ) -> Result<(), UpdateError> {
     let started = Instant::now();
     let (Some(packages), Some(command)) = (&spec.packages, DefaultCommand::of(&spec.run)) else {
-        let config = match &spec.packages {
+        let apt_config = match &spec.packages {
             Some(packages) => packages.apt_config(state_dir)?,
             None => None,
         };
-        let result = run_program(&spec.run, config.as_deref(), spec, started, status).await;
+        let result = run_program(&spec.run, apt_config.as_deref(), spec, started, status).await;
         return result.map_err(|failure| UpdateError::Command(failure.why));
     };
     let run = async |argv: Vec<String>| run_program(&argv, None, spec, started, status).await;
     let result = match packages.prepare(command, &run).await {
         Ok(Some(install)) => PackageJob::run_when_unlocked(&install, &run).await,
+        // There is nothing to install, or the preparation has failed.
         prepared => {
             status.send_modify(|status| status.is_host_unchanged = prepared.is_err());
             prepared.map(drop)
@@ -209,13 +210,14 @@ async fn run_program(
 ) -> Result<(), RunFailure> {
     let mut environment = vec![("DEBIAN_FRONTEND", "noninteractive")];
     environment.extend(apt_config.map(|file| ("APT_CONFIG", file)));
-    let lines = status.clone();
+    let output_sink = status.clone();
     // Skip the output of the job's earlier programs.
     let mut output_cursor = 0;
     status.borrow().output_after(&mut output_cursor);
     let limit = Duration::from_secs(spec.timeout_s).saturating_sub(started.elapsed());
     let runner = command_runner(argv, &environment, limit).input(b"");
-    let why = match runner.stream_lines(LINE_MAX, move |line| record_line(line, &lines)).await {
+    let why = match runner.stream_lines(LINE_MAX, move |line| record_line(line, &output_sink)).await
+    {
         Ok(status) if status.success() => return Ok(()),
         Ok(status) => format!("the command failed ({status})"),
         Err(RunError::Spawn(error)) => format!("{} cannot be run: {error}", argv[0]),

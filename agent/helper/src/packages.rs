@@ -242,7 +242,7 @@ async fn run_package_manager(
     let program = &argv[0];
     let mut command = clean_command(program);
     command.args(&argv[1..]).env("DEBIAN_FRONTEND", "noninteractive");
-    // Ubuntu's needrestart would otherwise restart the host's services.
+    // Ubuntu's needrestart would otherwise restart the host's services. `l` only lists them.
     command.env("NEEDRESTART_MODE", "l");
     for name in ["http_proxy", "https_proxy", "no_proxy"] {
         command.envs(std::env::var_os(name).map(|value| (name, value)));

@@ -321,6 +321,7 @@ impl Allowlist {
         };
         let allowed = match request.guest_kind() {
             Some(Kind::Container) => policy.check_containers_allowed(),
+            // Either `[containers]` or `[vms]` allows a request that names no kind of guest.
             None if policy.containers.is_some() => Ok(()),
             _ => policy.check_vms_allowed(),
         };

@@ -49,7 +49,8 @@ pub(crate) fn deploy_certificate(allowed_dir: &Path, cert: &CertFiles) -> io::Re
     let files = bundle::build_files(cert)?;
     let below = cert.folder.strip_prefix(allowed_dir).map_err(io::Error::other)?;
     let allowed_dir = nofollow::open_allowlisted_dir(allowed_dir)?;
-    let folder = nofollow::open_descendant_dir(allowed_dir, below, true)?;
+    let create_missing = true;
+    let folder = nofollow::open_descendant_dir(allowed_dir, below, create_missing)?;
     let versions = VersionsDir { folder: nofollow::reopen_readable(folder)?, path: &cert.folder };
     let current = versions.read_current_link()?;
     if matches!(current, CurrentLink::Foreign) && !cert.adopt {
@@ -129,6 +130,7 @@ impl VersionsDir<'_> {
             Ok(to) => Ok(CertVersion::parse(&to.to_string_lossy())
                 .map_or(CurrentLink::Foreign, CurrentLink::Ours)),
             Err(Errno::NOENT) => Ok(CurrentLink::Missing),
+            // The entry is not a symlink.
             Err(Errno::INVAL) => Ok(CurrentLink::Foreign),
             Err(error) => Err(error.into()),
         }
@@ -224,8 +226,12 @@ impl VersionsDir<'_> {
     }
 
     fn open_subdir(&self, name: &str) -> io::Result<OwnedFd> {
-        let subdir =
-            nofollow::open_descendant_dir(self.folder.try_clone()?, Path::new(name), false)?;
+        let create_missing = false;
+        let subdir = nofollow::open_descendant_dir(
+            self.folder.try_clone()?,
+            Path::new(name),
+            create_missing,
+        )?;
         nofollow::reopen_readable(subdir)
     }
 }

@@ -78,12 +78,12 @@ impl DnsHook {
         if let Some(name) = self.variables.iter().find(|name| !is_variable_allowed(name)) {
             return Some(format!("lists {name:?}, which is not an allowed variable name"));
         }
-        let are_paths = self.run.iter().chain(&self.library).all(|file| file.starts_with('/'));
+        let are_absolute = self.run.iter().chain(&self.library).all(|file| file.starts_with('/'));
         let fault = if self.cleanup.is_some() && self.style != HookStyle::Certbot {
             "has `cleanup`, which is only valid for the style certbot"
         } else if self.library.is_some() && self.style != HookStyle::AcmeSh {
             "has `library`, which is only valid for the style acme.sh"
-        } else if self.style == HookStyle::AcmeSh && !(self.run.len() == 1 && are_paths) {
+        } else if self.style == HookStyle::AcmeSh && !(self.run.len() == 1 && are_absolute) {
             "must name one dnsapi file in `run`, and use absolute paths for all files"
         } else {
             return None;
@@ -99,8 +99,7 @@ impl DnsHook {
     pub(crate) async fn apply_change(&self, change: &DnsChange) -> Result<bool, RequestError> {
         change.check()?;
         let name = format!("dns.{}", change.hook);
-        if let Some(variable) =
-            change.environment.keys().find(|name| !self.variables.contains(name))
+        if let Some(variable) = change.environment.keys().find(|key| !self.variables.contains(key))
         {
             let variable = if is_variable_name(variable) { variable } else { "with such a name" };
             return Err(AllowlistError::NotAllowed(format!(

@@ -62,7 +62,8 @@ impl HelperClient {
         self.request_socket(&GuestRequest::ObserveAddresses, "vms").await
     }
 
-    /// Has the helper start a process, and returns the socket to it.
+    /// Has the helper start a process, and returns the socket to it. If the helper is not running,
+    /// the error suggests `peerage helper allow` with `capability` as its arguments.
     pub(super) async fn request_socket(
         &self,
         request: &GuestRequest,
@@ -101,8 +102,8 @@ impl HelperClient {
     ) -> Result<(T, Option<OwnedFd>), GuestError> {
         let exchange = async {
             let stream = self.connect_and_send(request).await?;
-            let (first, socket) = receive_fd(&stream).await?;
-            let mut line = vec![first];
+            let (first_byte, socket) = receive_fd(&stream).await?;
+            let mut line = vec![first_byte];
             let mut reader = BufReader::new(stream);
             loop {
                 (&mut reader).take(REPORT_BYTES_MAX).read_until(b'\n', &mut line).await?;

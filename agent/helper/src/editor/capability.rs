@@ -204,6 +204,7 @@ impl Capability {
         }
         // Debian's /etc/chrony/chrony.conf reads the directory. Fedora's /etc/chrony.conf does not.
         let config = std::fs::read_to_string(root.join("etc/chrony.conf")).ok()?;
+        // Only the defaults for chrony have the key `form`.
         let uses_chrony = self.default_entries(root).iter().any(|(key, _)| *key == "form");
         (uses_chrony && !config.contains("/etc/chrony/sources.d")).then_some(
             "add `sourcedir /etc/chrony/sources.d` to /etc/chrony.conf and restart chronyd, or \

@@ -26,6 +26,13 @@ use crate::allowlist_error::AllowlistError;
 use crate::files::nofollow::resolve_configured_path;
 use crate::files::write::FileDraft;
 
+/// Whether an edit must leave a capability's table in the file.
+#[derive(Clone, Copy)]
+enum TablePresence {
+    Present,
+    Absent,
+}
+
 /// The allowlist's text as it was read, and as it is now.
 #[derive(Debug, Clone)]
 struct EditedFile {
@@ -52,16 +59,17 @@ impl EditedFile {
     }
 
     /// Replaces the text, provided that it is valid TOML, has the capability's table if
-    /// `is_present`, and means the same in every other table.
+    /// that is `expected`, and means the same in every other table.
     fn replace_text(
         &mut self,
         text: String,
         capability: Capability,
-        is_present: bool,
+        expected: TablePresence,
     ) -> Result<(), AllowlistError> {
         let edited = Self { text, ..self.clone() };
         let changes_others = edited.other_tables(capability) != self.other_tables(capability);
-        if changes_others || edited.has_table(capability) != is_present {
+        let expects_table = matches!(expected, TablePresence::Present);
+        if changes_others || edited.has_table(capability) != expects_table {
             let table = capability.table_key().join(".");
             return Err(AllowlistError::Layout { file: edited.path, table });
         }
@@ -69,7 +77,7 @@ impl EditedFile {
         Ok(())
     }
 
-    /// Replaces or removes a table. Fails if the result means anything else.
+    /// Replaces a table, or removes it if `entries` is empty. Fails if other tables would change.
     fn set_table(&mut self, key: &[&str], entries: &[(&str, Value)]) -> Result<(), AllowlistError> {
         let mut text = toml_text::remove_table(&self.text, key);
         let mut expected: Table = self.text.parse().unwrap_or_default();
@@ -92,6 +100,7 @@ impl EditedFile {
     /// Checks that the file, and the directory in which it is replaced, are writable.
     fn check_writable(&self) -> io::Result<()> {
         let path = resolve_configured_path(&self.path)?;
+        // Checks the file if it exists, and then the nearest directory that exists.
         for existing in path.ancestors().filter(|path| path.exists()) {
             accessat(CWD, existing, Access::WRITE_OK, AtFlags::EACCESS)?;
             if existing != path {
@@ -195,7 +204,7 @@ impl AllowlistEditor {
             }
         }
         let text = toml_text::add_entries(&self.file.text, capability.table_key(), &entries);
-        self.file.replace_text(text, capability, true)
+        self.file.replace_text(text, capability, TablePresence::Present)
     }
 
     /// Adds a bridge to `bridges` of `[vms]`, unless a pattern there matches it. Returns whether it
@@ -219,7 +228,7 @@ impl AllowlistEditor {
         let bridges = Value::Array(bridges);
         let text =
             toml_text::set_entry(&self.file.text, Capability::Vms.table_key(), KEY, &bridges);
-        self.file.replace_text(text, Capability::Vms, true)?;
+        self.file.replace_text(text, Capability::Vms, TablePresence::Present)?;
         Ok(true)
     }
 
@@ -258,7 +267,7 @@ impl AllowlistEditor {
         let file = &mut self.file;
         if file.has_table(capability) {
             let text = toml_text::comment_out(&file.text, capability.table_key(), &marker);
-            file.replace_text(text, capability, false)?;
+            file.replace_text(text, capability, TablePresence::Absent)?;
         }
         Ok(())
     }
@@ -292,7 +301,8 @@ impl AllowlistEditor {
         let mut restored = self.clone();
         let text = toml_text::uncomment(&self.file.text, &denied_marker(capability));
         // This fails if there is nothing to restore.
-        if restored.file.replace_text(text, capability, true).is_ok() && restored.validate().is_ok()
+        if restored.file.replace_text(text, capability, TablePresence::Present).is_ok()
+            && restored.validate().is_ok()
         {
             *self = restored;
         }

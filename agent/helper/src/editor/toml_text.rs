@@ -41,7 +41,8 @@ fn split_statements(text: &str) -> Vec<Statement<'_>> {
 
 /// Returns the keys that lead through nested tables with one entry each.
 fn dotted_key(table: &Table) -> Vec<String> {
-    let Some((key, value)) = table.iter().next().filter(|_| table.len() == 1) else {
+    let mut entries = table.iter();
+    let (Some((key, value)), None) = (entries.next(), entries.next()) else {
         return Vec::new();
     };
     let inner = value.as_table().map(dotted_key).unwrap_or_default();
@@ -94,14 +95,15 @@ pub(super) fn add_entries(text: &str, table: &[&str], entries: &[(&str, Value)])
     let statements = split_statements(text);
     let header =
         statements.iter().position(|statement| statement.is_header && statement.key == table);
-    let mut end = statements.len();
+    let mut insert_at = statements.len();
     if let Some(header) = header {
         let body = statements[header + 1..].iter().take_while(|statement| !statement.is_header);
         let last_key = Vec::from_iter(body).iter().rposition(|statement| !statement.key.is_empty());
-        end = header + 1 + last_key.map_or(0, |index| index + 1);
+        insert_at = header + 1 + last_key.map_or(0, |index| index + 1);
     }
 
-    let mut edited: String = statements[..end].iter().map(|statement| statement.text).collect();
+    let mut edited: String =
+        statements[..insert_at].iter().map(|statement| statement.text).collect();
     if !edited.is_empty() && !edited.ends_with('\n') {
         edited.push('\n');
     }
@@ -110,7 +112,7 @@ pub(super) fn add_entries(text: &str, table: &[&str], entries: &[(&str, Value)])
         edited += &format!("{gap}[{}]\n", table.join("."));
     }
     edited.extend(entries.iter().map(|(key, value)| format!("{key} = {value}\n")));
-    edited.extend(statements[end..].iter().map(|statement| statement.text));
+    edited.extend(statements[insert_at..].iter().map(|statement| statement.text));
     edited
 }
 

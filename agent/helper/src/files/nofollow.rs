@@ -25,8 +25,9 @@ const ENTRIES_MAX: usize = 10_000;
 
 /// Returns an `O_PATH` descriptor for an existing directory, given its absolute path.
 pub fn open_dir_path(path: &Path) -> io::Result<OwnedFd> {
-    let root = open_component(CWD, Path::new("/"), false)?;
-    open_descendant_dir(root, path.strip_prefix("/").map_err(io::Error::other)?, false)
+    let create_missing = false;
+    let root = open_component(CWD, Path::new("/"), create_missing)?;
+    open_descendant_dir(root, path.strip_prefix("/").map_err(io::Error::other)?, create_missing)
 }
 
 /// Resolves the symlinks in a path that root has configured, such as `/var/www` on another disk.
@@ -68,8 +69,9 @@ pub(crate) fn is_trusted_uid(uid: u32) -> bool {
 fn is_protected(directory: &Path) -> bool {
     let Ok(metadata) = fs::symlink_metadata(directory) else { return false };
     // In a sticky directory, only an entry's owner can replace it.
-    is_trusted_uid(metadata.uid())
-        && (metadata.mode() & 0o022 == 0 || metadata.mode() & 0o1000 != 0)
+    let is_sticky = metadata.mode() & 0o1000 != 0;
+    let only_owner_writes = metadata.mode() & 0o022 == 0;
+    is_trusted_uid(metadata.uid()) && (only_owner_writes || is_sticky)
 }
 
 /// Returns an `O_PATH` descriptor for a directory that the allowlist names.

@@ -42,7 +42,8 @@ impl FileDraft {
         let below = file.path.strip_prefix(allowed_dir).map_err(io::Error::other)?;
         let subdirs = below.parent().ok_or_else(invalid_path_error)?;
         let allowed_dir = nofollow::open_allowlisted_dir(allowed_dir)?;
-        let folder = nofollow::open_descendant_dir(allowed_dir, subdirs, true)?;
+        let create_missing = true;
+        let folder = nofollow::open_descendant_dir(allowed_dir, subdirs, create_missing)?;
         Self::in_open_dir(&nofollow::reopen_readable(folder)?, file)
     }
 
@@ -85,13 +86,15 @@ impl FileDraft {
         Ok(draft)
     }
 
-    /// Takes over the extended attributes of the existing file, and those named by `inherited`.
+    /// Takes over the extended attributes of the existing file, and its owner, group and mode as
+    /// `inherited` selects.
     pub(crate) fn inherit_from_existing(&mut self, inherited: FileAttributes) -> io::Result<()> {
         // In a directory like /tmp, any user could have created the file in order to own the new one.
         let is_public_dir = fstat(&self.folder)?.st_mode & 0o002 != 0;
-        let Some(existing) = self.open_existing()?.filter(|_| !is_public_dir) else {
+        let Some(existing) = self.open_existing()? else { return Ok(()) };
+        if is_public_dir {
             return Ok(());
-        };
+        }
         let old = Attributes::of(&existing)?;
         let new = &mut self.attributes;
         new.uid = if inherited.owner { old.uid } else { new.uid };

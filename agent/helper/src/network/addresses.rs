@@ -64,11 +64,13 @@ pub(super) fn add_missing(link: &Link, pass: &mut Pass<'_>) {
             }
         }
         let outcome = pass.change(document, &line).map_err(|why| {
-            let is_off = observe::sysctl(&format!("ipv6/conf/{name}/disable_ipv6"))
+            let is_ipv6_disabled = observe::sysctl(&format!("ipv6/conf/{name}/disable_ipv6"))
                 .is_none_or(|value| value != "0");
             match is_ipv6 {
                 true if device.mtu < IPV6_MTU_MIN => small_mtu_problem(device.mtu),
-                true if is_off => format!("IPv6 is disabled on {name}: enable it on this host"),
+                true if is_ipv6_disabled => {
+                    format!("IPv6 is disabled on {name}: enable it on this host")
+                }
                 _ => why.to_string(),
             }
         });
@@ -144,10 +146,12 @@ fn restore_prefix_routes(link: &Link, existing: &[Route], pass: &mut Pass<'_>) {
 }
 
 /// Sends gratuitous ARP requests and unsolicited neighbour advertisements, so that the guests learn
-/// the MAC address of a gateway that has moved. The kernel does that whenever the address is set.
+/// the MAC address of a gateway that has moved. The kernel does that whenever the MAC address is set.
 pub(super) fn announce_new_gateways(plan: &Plan, pass: &mut Pass<'_>) {
     for link in plan.links.iter().filter(|link| !link.subnets.is_empty()) {
-        if let Some(mac) = link.mac_text().filter(|_| pass.unannounced.contains(&link.name)) {
+        if let Some(mac) = link.mac_text()
+            && pass.unannounced.contains(&link.name)
+        {
             let announced = pass.set(&link.document, &link.name, &format!("address {mac}"));
             pass.report(&link.document, announced);
         }

@@ -104,7 +104,7 @@ pub(super) fn reconcile(link: &Link, pass: &mut Pass<'_>) -> Result<(), NetworkE
 
     // The alias is set after the ports and the MTU, so a pass that is interrupted repeats them.
     let alias = alias(link, &pass.host);
-    let is_new = device.ifalias != alias;
+    let has_new_parameters = device.ifalias != alias;
     if let LinkKind::Bridge { vlans } = &link.kind
         && vlans.is_some() != device.filters_vlans()
     {
@@ -115,11 +115,11 @@ pub(super) fn reconcile(link: &Link, pass: &mut Pass<'_>) -> Result<(), NetworkE
     // A bridge without its uplink still connects the local guests, so carry on after a failure.
     let mut outcome = Ok(());
     for port in &link.ports {
-        outcome = outcome.and(ports::enslave(port, link, is_new, pass));
+        outcome = outcome.and(ports::enslave(port, link, has_new_parameters, pass));
     }
-    outcome = outcome.and(set_mtu(link, is_new, pass));
+    outcome = outcome.and(set_mtu(link, has_new_parameters, pass));
     sysctls::reconcile(link, pass);
-    if is_new && pass.needs(document, &format!("ip link set dev {name} alias")) {
+    if has_new_parameters && pass.needs(document, &format!("ip link set dev {name} alias")) {
         change_with(&["ip", "link", "set", "dev", name.as_str(), "alias", &alias], "")?;
     }
     if link.autostart && !device.is_up() {
@@ -159,6 +159,7 @@ fn bring_up(link: &Link, pass: &mut Pass<'_>) -> Result<(), NetworkError> {
 
 fn create(link: &Link, pass: &mut Pass<'_>) -> Result<(), NetworkError> {
     let Link { name, document, .. } = link;
+    // Fail early if the parent device is missing.
     match &link.kind {
         LinkKind::Vlan { parent, .. } if !pass.would_create(parent) => {
             pass.host.get(parent)?;
@@ -185,7 +186,7 @@ fn create(link: &Link, pass: &mut Pass<'_>) -> Result<(), NetworkError> {
     pass.refresh(name)
 }
 
-fn set_mtu(link: &Link, is_new: bool, pass: &mut Pass<'_>) -> Result<(), NetworkError> {
+fn set_mtu(link: &Link, has_new_parameters: bool, pass: &mut Pass<'_>) -> Result<(), NetworkError> {
     let Link { name, document, .. } = link;
     let Some(mtu) = link.mtu.or_else(|| derived_mtu(link, &pass.host)) else { return Ok(()) };
     if let LinkKind::Vlan { parent, .. } = &link.kind
@@ -197,14 +198,15 @@ fn set_mtu(link: &Link, is_new: bool, pass: &mut Pass<'_>) -> Result<(), Network
         )));
     }
     pass.refresh(name)?;
+    let was_guest_only = pass.state.guest_only.contains(name);
     // A bridge follows its smallest port, such as a guest's, until its MTU is changed explicitly.
-    let is_unpinned = link.is_guest_only
-        && link.mtu.is_some()
-        && (is_new || !pass.state.guest_only.contains(name));
-    let is_right = pass.host.get(name)?.mtu == mtu;
-    if is_right && is_unpinned && matches!(link.kind, LinkKind::Bridge { .. }) {
+    let is_unpinned =
+        link.is_guest_only && link.mtu.is_some() && (has_new_parameters || !was_guest_only);
+    let has_wanted_mtu = pass.host.get(name)?.mtu == mtu;
+    if has_wanted_mtu && is_unpinned && matches!(link.kind, LinkKind::Bridge { .. }) {
+        // Go through another value, so that setting the wanted one is a change, which pins it.
         pass.set(document, name, &format!("mtu {}", mtu + 1))?;
-    } else if is_right {
+    } else if has_wanted_mtu {
         return Ok(());
     }
     pass.set(document, name, &format!("mtu {mtu}"))?;

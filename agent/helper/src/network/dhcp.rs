@@ -14,7 +14,12 @@ use super::pass::{NO_DOCUMENT, Pass};
 use crate::files::error_at;
 use crate::program::{ProgramError, require_installed, run_with};
 
+/// The extension of a server's configuration file.
 const CONFIG: &str = "conf";
+
+/// How often, and at which interval, a server that was told to stop is checked for having exited.
+const STOP_POLLS_MAX: usize = 100;
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Starts the servers that the plan needs, and stops the others.
 pub(super) fn reconcile(plan: &Plan, pass: &mut Pass<'_>) -> Result<(), NetworkError> {
@@ -83,7 +88,8 @@ fn start(
         options.join("\n")
     );
     let is_current = fs::read_to_string(config).is_ok_and(|old| old == text);
-    if (is_current && running_pid(config).is_some()) || !pass.needs(document, "dnsmasq") {
+    let runs_current_config = is_current && running_pid(config).is_some();
+    if runs_current_config || !pass.needs(document, "dnsmasq") {
         return Ok(());
     }
 
@@ -117,8 +123,8 @@ fn stop(config: &Path) {
         info!("stopping the DHCP server of {}", config.display());
         let _ = kill_process(pid, Signal::TERM);
         // Its successor needs its ports.
-        for _ in (0..100).take_while(|_| running_pid(config).is_some()) {
-            thread::sleep(Duration::from_millis(50));
+        for _ in (0..STOP_POLLS_MAX).take_while(|_| running_pid(config).is_some()) {
+            thread::sleep(STOP_POLL_INTERVAL);
         }
     }
 }
@@ -127,8 +133,8 @@ fn stop(config: &Path) {
 fn running_pid(config: &Path) -> Option<Pid> {
     let pid: i32 = fs::read_to_string(config.with_extension("pid")).ok()?.trim().parse().ok()?;
     let command_line = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
-    Pid::from_raw(pid)
-        .filter(|_| command_line.split('\0').any(|argument| argument == config_argument(config)))
+    let is_ours = command_line.split('\0').any(|argument| argument == config_argument(config));
+    if is_ours { Pid::from_raw(pid) } else { None }
 }
 
 fn config_argument(config: &Path) -> String {

@@ -15,10 +15,12 @@ const CHAIN: &str = "PEERAGE-FORWARD";
 
 pub(super) fn reconcile(plan: &Plan, pass: &mut Pass<'_>) {
     let [nat, others @ ..] = nft_tables(plan);
-    if load_table(&nat, pass) == Ok(true) {
+    let has_loaded_nat = load_table(&nat, pass) == Ok(true);
+    if has_loaded_nat {
         forget_untranslated_flows(plan);
     }
     for table in &others {
+        // `load_table` reports its own failure.
         let _ = load_table(table, pass);
     }
     for (program, is_ipv6) in [("iptables", false), ("ip6tables", true)] {
@@ -100,7 +102,7 @@ fn forget_untranslated_flows(plan: &Plan) {
 fn untranslated_source(line: &str) -> Option<IpAddr> {
     let source = line.split(' ').find_map(|word| word.strip_prefix("src="))?;
     let reply_to = line.rsplit(' ').find_map(|word| word.strip_prefix("dst="))?;
-    source.parse().ok().filter(|_| source == reply_to)
+    if source == reply_to { source.parse().ok() } else { None }
 }
 
 fn reconcile_iptables(
@@ -113,7 +115,8 @@ fn reconcile_iptables(
     let lines = Vec::from_iter(listing.lines());
     // At boot this runs before Docker has created its chains.
     let has_docker = lines.contains(&"-N DOCKER-USER") || (!is_ipv6 && is_installed("dockerd"));
-    if has_docker || lines.contains(&format!("-N {CHAIN}").as_str()) {
+    let has_our_chain = lines.contains(&format!("-N {CHAIN}").as_str());
+    if has_docker || has_our_chain {
         let links = plan.links.iter().filter(|link| link.is_of_vnet || link.is_guest_only);
         let documents = Vec::from_iter(links.map(|link| link.document.as_str()));
         let outcome =
@@ -177,11 +180,12 @@ fn allow_forwarding(
     let is_linked = listing.lines().any(|line| line == format!("-A {jump}"));
     let mut script = format!("*filter\n:{CHAIN} - [0:0]\n");
     script.extend(rules.iter().map(|rule| format!("-A {CHAIN} {rule}\n")));
-    match (rules.is_empty(), is_linked) {
-        (true, true) => script += &format!("-D {jump}\n-X {CHAIN}\n"),
-        (true, false) => script += &format!("-X {CHAIN}\n"),
-        (false, false) => script += &format!("-A {jump}\n"),
-        (false, true) => {}
+    if rules.is_empty() && is_linked {
+        script += &format!("-D {jump}\n-X {CHAIN}\n");
+    } else if rules.is_empty() {
+        script += &format!("-X {CHAIN}\n");
+    } else if !is_linked {
+        script += &format!("-A {jump}\n");
     }
     run_with(&[&format!("{program}-restore"), "--wait", "--noflush"], &(script + "COMMIT\n"), &[])?;
     info!("updated the chain {CHAIN} of {program}");

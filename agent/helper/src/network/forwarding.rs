@@ -78,7 +78,12 @@ fn reconcile_interfaces(
             continue;
         }
         routed.push(device.ifindex);
-        if !is_router && (!is_on(&key_of(name)) || (is_same_boot && is_recorded)) {
+        if is_router {
+            continue;
+        }
+        let is_off = !is_on(&key_of(name));
+        let was_turned_on_by_us = is_same_boot && is_recorded;
+        if is_off || was_turned_on_by_us {
             ours.push(device.ifindex);
             names.insert(name.clone());
             if device.kind() == "bridge" {
@@ -89,6 +94,7 @@ fn reconcile_interfaces(
     let guard = guard_table(documents, &ours, &bridges, &routed);
 
     let Some(document) = documents.first() else {
+        // No subnet needs forwarding: turn it off, and then remove the guard.
         for name in names.intersection(&recorded) {
             pass.set_sysctl(NO_DOCUMENT, &key_of(name), "0")?;
         }

@@ -30,7 +30,10 @@ pub(super) fn record(stale: &[Device], pass: &Pass<'_>) -> io::Result<()> {
     for port in pass.host.foreign() {
         let is_ours = pass.state.ports.iter().any(|(_, name)| name.as_str() == port.ifname);
         let master = stale.iter().find(|device| port.master.as_ref() == Some(&device.ifname));
-        if !is_ours && let Some(bridge) = master.filter(|master| master.kind() == "bridge") {
+        if !is_ours
+            && let Some(bridge) = master
+            && bridge.kind() == "bridge"
+        {
             detached.push(DetachedPort {
                 bridge: bridge.ifname.clone(),
                 name: port.ifname.clone(),
@@ -59,10 +62,9 @@ pub(super) fn reattach(pass: &mut Pass<'_>) -> io::Result<()> {
             continue;
         }
 
-        let is_back = pass.host.devices.get(bridge).is_some_and(|bridge| {
-            bridge.is_owned()
-                && bridge.kind() == "bridge"
-                && (vlan.is_none() || bridge.filters_vlans())
+        let is_back = pass.host.devices.get(bridge).is_some_and(|master| {
+            let can_carry_vlan = vlan.is_none() || master.filters_vlans();
+            master.is_owned() && master.kind() == "bridge" && can_carry_vlan
         });
         if !is_back {
             pass.report.detached.entry(bridge.clone()).or_default().push(name.clone());
@@ -73,14 +75,16 @@ pub(super) fn reattach(pass: &mut Pass<'_>) -> io::Result<()> {
         }
         remaining.push(port);
     }
-    // A later port could get the same name and index, as after a boot, so this is not left to a change.
+    // This is written in `Mode::Compare` too, because a later port could get the same name and index,
+    // as after a boot.
     if remaining.len() != count {
         write_json(&pass.state_dir.join(FILE), &remaining)?;
     }
     Ok(())
 }
 
-/// An access port is down meanwhile, so that it is never in the default VLAN.
+/// Attaches a port to a bridge. An access port is down meanwhile, so that it is never in the
+/// default VLAN.
 fn attach(name: &str, bridge: &str, vlan: Option<u64>) -> Result<(), ProgramError> {
     let Some(vlan) = vlan.map(|vlan| vlan.to_string()) else {
         return set_link(name, &["master", bridge]);

@@ -92,6 +92,7 @@ impl Host {
             .routes
             .iter()
             .filter(|route| route.is_in_main_table && route.network.contains(address));
+        // The longest prefix wins, and then the lowest metric.
         matching.min_by_key(|route| (u8::MAX - route.network.prefix_len(), route.metric))
     }
 
@@ -219,7 +220,8 @@ impl Route {
     /// Returns whether it leads to everything else. VPNs cover the address space with two halves, or
     /// IPv6 with a few prefixes, to override the host's default route.
     pub(super) fn is_default(&self) -> bool {
-        self.network.prefix_len() <= if self.network.address().is_ipv6() { 4 } else { 1 }
+        let prefix_len_max = if self.network.address().is_ipv6() { 4 } else { 1 };
+        self.network.prefix_len() <= prefix_len_max
     }
 }
 
@@ -240,14 +242,15 @@ struct ListedRoute {
     nexthops: Vec<Self>,
 }
 
-fn routes(family: &str, any: IpAddr) -> Result<Vec<Route>, NetworkError> {
+/// Lists the routes of `family`, which is `-4` or `-6`. `unspecified` is that family's zero address.
+fn routes(family: &str, unspecified: IpAddr) -> Result<Vec<Route>, NetworkError> {
     let listed: Vec<ListedRoute> =
         query(&format!("ip -json {family} route show table all type unicast"))?;
     let mut routes = Vec::new();
     for route in &listed {
         let network = match route.dst.parse() {
             Ok(address) => Some(Cidr::host(address)),
-            Err(_) if route.dst == "default" => Cidr::new(any, 0),
+            Err(_) if route.dst == "default" => Cidr::new(unspecified, 0),
             Err(_) => Cidr::try_from(route.dst.clone()).ok(),
         };
         routes.extend(route.nexthops.iter().chain([route]).filter_map(|hop| {

@@ -76,9 +76,11 @@ pub(super) fn enslave(
         attach(port, &device, master, pass)?;
     }
 
+    let is_attached_now = is_attached || pass.mode == Mode::Change;
     if let LinkKind::Bridge { vlans: Some(vlans) } = &master.kind
-        && (is_attached || pass.mode == Mode::Change)
+        && is_attached_now
     {
+        // VLAN 1 is the default one, which the port carries untagged.
         let tagged = vlans.iter().map(|(first, last)| (u64::from(*first).max(2), u64::from(*last)));
         add_vlans(document, port, &Vec::from_iter(tagged), "", pass)?;
     }
@@ -105,7 +107,8 @@ fn attach(
 
     // Going down also ends what a device of peerage has learned from router advertisements.
     let has_ipv6 = device.cidrs().any(|cidr| cidr.address().is_ipv6());
-    if is_bond || (device.is_owned() && !master.is_of_vnet && has_ipv6) {
+    let must_forget_ipv6 = device.is_owned() && !master.is_of_vnet && has_ipv6;
+    if is_bond || must_forget_ipv6 {
         pass.set(document, port, "down")?;
     }
     pass.set(document, port, &format!("master {name}"))?;
@@ -115,7 +118,8 @@ fn attach(
     pass.refresh(port)
 }
 
-/// Adds the ranges of VLANs that a bridge or a port does not carry in full.
+/// Adds the inclusive ranges of VLANs that a bridge or a port does not carry in full. `flags` ends the
+/// `bridge vlan add` command: `self` for a bridge, and empty for a port.
 pub(super) fn add_vlans(
     document: &str,
     name: &LinkName,
@@ -138,7 +142,10 @@ pub(super) fn add_vlans(
 /// Reports a device none of whose cables has a link.
 pub(super) fn check_carrier(link: &Link, pass: &mut Pass<'_>) {
     let is_cabled = !link.is_of_vnet || matches!(link.kind, LinkKind::Vlan { .. });
-    let lower = Vec::from_iter(link.lower_devices().filter(|_| is_cabled && link.autostart));
+    if !is_cabled || !link.autostart {
+        return;
+    }
+    let lower = Vec::from_iter(link.lower_devices());
     let is_dead = lower
         .iter()
         .all(|name| pass.host.get(name).is_ok_and(|device| device.has_flag("NO-CARRIER")));

@@ -29,6 +29,13 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
 /// Maximum number of probes that are sent before their answers are read, which the socket buffers.
 const BURST_MAX: usize = 32;
 
+/// How long the answers to one burst are read before the next is sent.
+const BURST_PAUSE: Duration = Duration::from_millis(2);
+
+/// The first word of a VXLAN header, with only the flag for a valid VNI (RFC 7348, section 5).
+const VXLAN_FLAGS: [u8; 4] = [0x08, 0, 0, 0];
+const ETHERTYPE_ARP: [u8; 2] = [0x08, 0x06];
+
 /// The "nearest bridge" group address of IEEE 802.1Q.
 const NEAREST_BRIDGE: [u8; 6] = [0x01, 0x80, 0xc2, 0, 0, 0x0e];
 
@@ -64,7 +71,8 @@ pub(super) fn send(probes: &[Probe], plan: &Plan, pass: &Pass<'_>) -> Vec<ProbeO
     prepared.into_iter().map(|probe| probe.map_or_else(|known| known, Sender::outcome)).collect()
 }
 
-/// Returns the outcome instead if it is known without sending.
+/// Returns the sender of a probe, or as the error its outcome, if that is known without sending.
+/// `sources` has the local address of each of the plan's links.
 fn prepare<'p>(
     probe: &'p Probe,
     plan: &Plan,
@@ -76,15 +84,19 @@ fn prepare<'p>(
     let LinkKind::Vxlan { vni, port, is_ipv6, .. } = link.kind else {
         return Err(ProbeOutcome::Skipped);
     };
-    let device =
-        pass.host.owned(&link.name).filter(|_| !pass.report.drift.contains_key(&link.document));
-    let device = device.ok_or(ProbeOutcome::Skipped)?;
+    let device = pass.host.owned(&link.name).ok_or(ProbeOutcome::Skipped)?;
+    if pass.report.drift.contains_key(&link.document) {
+        return Err(ProbeOutcome::Skipped);
+    }
     let mac = Vec::from_iter(
         device.address.split(':').filter_map(|octet| u8::from_str_radix(octet, 16).ok()),
     );
     let mac = mac.try_into().map_err(|_| ProbeOutcome::Skipped)?;
-    let route = route_to(probe.address).filter(|_| pass.host.holder_of(probe.address).is_none());
-    let route = route.ok_or(ProbeOutcome::NoRoute)?;
+    let route = route_to(probe.address).ok_or(ProbeOutcome::NoRoute)?;
+    let is_own_address = pass.host.holder_of(probe.address).is_some();
+    if is_own_address {
+        return Err(ProbeOutcome::NoRoute);
+    }
     let mtu = device.mtu;
     if route.mtu < mtu + vxlan_overhead(is_ipv6) {
         return Err(ProbeOutcome::TooLarge { mtu, route_mtu: Some(route.mtu) });
@@ -107,7 +119,7 @@ fn exchange(senders: &mut [&mut Sender<'_>]) -> io::Result<()> {
                 let _ = senders[at].send(attempt);
             }
             if at % BURST_MAX == BURST_MAX - 1 {
-                receive(&listener, senders, attempt, Duration::from_millis(2))?;
+                receive(&listener, senders, attempt, BURST_PAUSE)?;
             }
         }
         receive(&listener, senders, attempt, ATTEMPT_TIMEOUT)?;
@@ -131,6 +143,7 @@ fn receive(
         if left.is_zero() && late_reads.next().is_none() {
             break;
         }
+        // A socket's timeout cannot be zero.
         sockopt::set_socket_timeout(
             listener,
             Timeout::Recv,
@@ -165,9 +178,11 @@ impl Sender<'_> {
             sockopt::set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::DONT)?;
         }
         let size = if attempt < FULL_SIZE_ATTEMPTS { self.mtu as usize } else { ARP_BYTES };
-        for target in self.probe.targets.iter().take(if attempt == 0 { 1 } else { 2 }) {
-            let vxlan = [[0x08, 0, 0, 0], (self.vni << 8).to_be_bytes()].concat();
-            let ethernet = [&NEAREST_BRIDGE[..], &self.mac, &[0x08, 0x06]].concat();
+        let targets_max = if attempt == 0 { 1 } else { 2 };
+        for target in self.probe.targets.iter().take(targets_max) {
+            let vxlan = [VXLAN_FLAGS, (self.vni << 8).to_be_bytes()].concat();
+            let ethernet = [&NEAREST_BRIDGE[..], &self.mac, &ETHERTYPE_ARP].concat();
+            // The zeros are the sender's IP address and the target's MAC address.
             let mut arp =
                 [&ARP_HEADER[..], &[ARP_REQUEST], &self.mac, &[0; 10], &target.octets()].concat();
             arp.resize(size.max(ARP_BYTES), 0);

@@ -293,7 +293,8 @@ fn shadowed(network: &Cidr, members: &BTreeSet<IpAddr>, host: &Host) -> Option<S
     for route in host.routes.iter().filter(|route| !route.is_default()) {
         let name = &route.dev;
         let other = route.network;
-        let is_ours = host.is_of_vnet(name) || (route.gateway.is_none() && host.is_owned(name));
+        let is_direct_on_our_device = route.gateway.is_none() && host.is_owned(name);
+        let is_ours = host.is_of_vnet(name) || is_direct_on_our_device;
         if !is_ours && network.overlaps(&other) {
             return Some(format!(
                 "{network} overlaps this host's route to {other} on {name}: choose another network"

@@ -17,6 +17,7 @@ pub(super) fn reconcile(link: &Link, pass: &mut Pass<'_>) {
             pass.state.guest_only.insert(name.clone());
         }
     } else if pass.state.guest_only.remove(name) {
+        // The device is no longer only for guests, so it gets the host's defaults back.
         pass.needs(document, &format!("sysctl net/*/conf/{name}"));
         for (family, key, _) in guest_only_parameters(link) {
             if let Some(default) = observe::sysctl(&format!("{family}/conf/default/{key}")) {
@@ -25,7 +26,8 @@ pub(super) fn reconcile(link: &Link, pass: &mut Pass<'_>) {
         }
     }
     // An uplink is up for a moment before it joins its bridge.
-    if link.is_of_vnet && !link.is_guest_only && link.mac.is_none() && pass.created.contains(name) {
+    let is_uplink = link.is_of_vnet && !link.is_guest_only && link.mac.is_none();
+    if is_uplink && pass.created.contains(name) {
         parameters.push(("ipv6", "accept_ra", "0".to_owned()));
     }
     if !link.subnets.is_empty() {

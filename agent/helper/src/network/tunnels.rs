@@ -51,8 +51,10 @@ pub(super) fn derived_mtu(link: &Link, host: &Host) -> Option<u32> {
     let is_unknown = narrowest.is_none()
         && !peers.is_empty()
         && host.owned(&link.name).is_some_and(|device| device.is_up());
-    (!is_unknown)
-        .then(|| narrowest.unwrap_or(ETHERNET_MTU).saturating_sub(vxlan_overhead(*is_ipv6)))
+    if is_unknown {
+        return None;
+    }
+    Some(narrowest.unwrap_or(ETHERNET_MTU).saturating_sub(vxlan_overhead(*is_ipv6)))
 }
 
 pub(super) fn reconcile_peers(

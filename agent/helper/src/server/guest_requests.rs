@@ -52,6 +52,7 @@ impl HelperServer {
                 respond(&mut stream, &started.as_ref().map(|_| ())).await;
                 drop(stream);
                 match started {
+                    // The permit is held until the console's process exits.
                     Ok((mut child, _permit)) => drop(child.wait().await),
                     Err(error) => warn!("no console was opened: {error}"),
                 }
@@ -174,7 +175,9 @@ impl HelperServer {
         spec: ConsoleSpec,
         stream: &UnixStream,
     ) -> Result<(Child, SemaphorePermit<'_>), GuestError> {
-        let spec = spawn_blocking(move || spec.authorize(false).map(|_| spec))
+        // The console's process checks a guest's access to the host when it opens the console.
+        let has_host_access = false;
+        let spec = spawn_blocking(move || spec.authorize(has_host_access).map(|_| spec))
             .await
             .map_err(GuestError::failed)??;
         let permit =

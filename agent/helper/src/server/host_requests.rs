@@ -62,16 +62,18 @@ impl HelperServer {
                 let site = self.authorize_engine(EngineAccess::Logs, query.source, place).await?;
                 log_response(read_guest_log(&site, &query)).await
             }
-            // These only read, so they need no entry in the allowlist.
+            // This only reads, so it needs no entry in the allowlist.
             HostRequest::CheckUpdates { skip_packages } => {
                 let report = self.check_updates(&allowlist, skip_packages, stream).await?;
                 Ok(HostResponse::Updates(report))
             }
             HostRequest::StartJob { id, command } => {
-                self.start_job(&allowlist, &id, &command, false).await
+                let allows_removals = false;
+                self.start_job(&allowlist, &id, &command, allows_removals).await
             }
             HostRequest::StartJobWithRemovals { id, command } => {
-                self.start_job(&allowlist, &id, &command, true).await
+                let allows_removals = true;
+                self.start_job(&allowlist, &id, &command, allows_removals).await
             }
             HostRequest::CheckJob(id) => {
                 let _lock = self.lock_resource("job".to_owned()).await;
@@ -104,6 +106,7 @@ impl HelperServer {
             {
                 self.activate_rbd(&allowlist, &id, volume, data_pool, stream).await
             }
+            // The allowlist lacks what one of the guards above requires.
             _ => Ok(HostResponse::NotAllowed),
         }
     }

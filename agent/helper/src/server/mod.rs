@@ -252,9 +252,12 @@ impl HelperServer {
             FilesRequest::InstallFiles(files) => (files, false),
             FilesRequest::CompareFiles(files) => (files, true),
         };
+        // This only finds the directories. `install_files` checks whether they allow secrets.
+        let has_secrets = false;
         // Locks are taken in sorted order, so that two requests cannot deadlock.
-        let folders =
-            files.iter().filter_map(|entry| allowlist.dir_containing(&entry.file.path, false).ok());
+        let folders = files
+            .iter()
+            .filter_map(|entry| allowlist.dir_containing(&entry.file.path, has_secrets).ok());
         let mut locks = Vec::new();
         for folder in BTreeSet::from_iter(folders.map(|folder| &folder.path)) {
             locks.push(self.lock_dir(folder).await);
@@ -283,6 +286,7 @@ impl HelperServer {
             Request::Mounts | Request::Unmount { .. } if allowlist.storage.is_none() => {
                 return Ok(HelperResponse::Off);
             }
+            // This only asks whether storages are enabled.
             Request::Mounts => false,
             Request::Mount { id, storage } => {
                 let request = HostRequest::ActivateDirectory { id, storage, libvirt: false };
@@ -295,7 +299,8 @@ impl HelperServer {
             Request::Deploy(cert) => {
                 check_path_characters(&cert.folder)?;
                 let link = cert.folder.join(deploy::CURRENT);
-                let folder = allowlist.dir_containing(&link, true)?.path.clone();
+                let has_secrets = true;
+                let folder = allowlist.dir_containing(&link, has_secrets)?.path.clone();
                 let _lock = self.lock_dir(&folder).await;
                 run_blocking(cert.folder.clone(), move |_| deploy_certificate(&folder, &cert))
                     .await?
@@ -314,6 +319,7 @@ impl HelperServer {
                     .await?
             }
             Request::Dns(change) => return self.change_dns(&allowlist, &change, stream).await,
+            // `handle_connection` serves this itself.
             Request::Guests { .. } => {
                 return Err(RequestError::Invalid(
                     "the engine returned more than one list of guests".into(),
@@ -334,9 +340,12 @@ impl HelperServer {
     ) -> Result<HelperResponse, RequestError> {
         let definition = allowlist.find_command(command)?;
         let _lock = self.lock_resource(format!("command {command}")).await;
+        let has_secrets = false;
         // While this is held, the directory has no new file that its check has yet to accept.
         let _folder_lock = match loads {
-            Some(file) => Some(self.lock_dir(&allowlist.dir_containing(&file, false)?.path).await),
+            Some(file) => {
+                Some(self.lock_dir(&allowlist.dir_containing(&file, has_secrets)?.path).await)
+            }
             None => None,
         };
         check_connected(stream, &format!("{command}: the requesting agent has disconnected"))?;
@@ -461,11 +470,12 @@ fn socket_owner(stream: &UnixStream) -> Option<u32> {
     Some(fs::metadata(address.as_pathname()?).ok()?.uid())
 }
 
-/// Reads a request from an authorized caller: root, or the owner of the socket.
+/// Reads a request from an authorized caller: root, the helper's user, or the socket's owner.
 async fn read_request_line(stream: &mut UnixStream) -> Result<Vec<u8>, RequestError> {
     let caller = stream.peer_cred()?.uid();
     let helper_uid = rustix::process::geteuid().as_raw();
-    if caller != 0 && caller != helper_uid && Some(caller) != socket_owner(stream) {
+    let is_authorized = caller == 0 || caller == helper_uid || Some(caller) == socket_owner(stream);
+    if !is_authorized {
         let why = format!("the user {caller} is not the user that runs the agent");
         return Err(AllowlistError::NotAllowed(why).into());
     }

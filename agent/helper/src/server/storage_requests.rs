@@ -52,7 +52,8 @@ impl HelperServer {
         layout: Layout,
         storage: &Storage,
     ) -> Result<HostResponse, StorageError> {
-        if layout.unit.is_some() || !boot_volumes::is_supported(&self.allowlist_path) {
+        let is_share = layout.unit.is_some();
+        if is_share || !boot_volumes::is_supported(&self.allowlist_path) {
             return set_up_storage(id, layout, storage).await;
         }
         let directory = layout.path.clone();
@@ -161,6 +162,7 @@ impl HelperServer {
         Ok(HostResponse::Stored(path))
     }
 
+    /// Records what a storage needs at boot, which is nothing for `None` or a remote type.
     async fn record_for_boot(&self, id: &str, volume: Option<&Volume>) -> Result<(), StorageError> {
         if !boot_volumes::is_supported(&self.allowlist_path) {
             return Ok(());
@@ -187,6 +189,7 @@ async fn remove_ceph_keys_except<T>(retained: &BTreeMap<String, T>) -> Result<()
     Ok(())
 }
 
+/// Gives a storage this libvirt pool, or with `None` removes its pool, if the allowlist permits pools.
 async fn offer_to_libvirt(
     id: &str,
     pool: Option<Pool>,

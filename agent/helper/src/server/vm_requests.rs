@@ -52,6 +52,7 @@ impl HelperServer {
         &self,
         stream: &UnixStream,
     ) -> Result<(Child, SemaphorePermit<'_>), GuestError> {
+        // The observer has no `VmRequest`. It needs the same permission as this one.
         let permit = self.admit_worker(&VmRequest::DescribeHost).await?;
         let command = unconfined_command("peerage VM address observer", &OBSERVER_PROPERTIES)
             .map_err(subprocess_error)?;
@@ -80,6 +81,7 @@ impl HelperServer {
 
     async fn admit_worker(&self, request: &VmRequest) -> Result<SemaphorePermit<'_>, GuestError> {
         let allowlist = self.read_allowlist().await?;
+        // The conversion fails if the allowlist forbids the request.
         allowlist.into_vm_policy(request)?;
 
         self.vm_workers.try_acquire().map_err(|_| {

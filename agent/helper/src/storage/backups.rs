@@ -52,8 +52,9 @@ pub(crate) async fn store(
     let file = format!("{path}/{below}/{}", upload.name);
     let writing = async {
         let directory = spawn_blocking(move || {
-            let storage = resolve_storage_dir(Path::new(&path), false)?;
-            reopen_readable(open_descendant_dir(storage, Path::new(&below), false)?)
+            let create_missing = false;
+            let storage = resolve_storage_dir(Path::new(&path), create_missing)?;
+            reopen_readable(open_descendant_dir(storage, Path::new(&below), create_missing)?)
         })
         .await??;
         write_and_prune(directory, upload, age_min_s, source).await
@@ -118,7 +119,7 @@ fn replacement<'a>(directory: &'a OwnedFd, name: &str, partial: &str) -> Replace
 /// Deletes the expired backups of the cluster that `new` belongs to, and what interrupted writes
 /// left behind. `new` stays even if a wrong clock made it look old.
 fn prune(directory: &OwnedFd, new: &str, keep: u32, age_min_s: u64) -> io::Result<()> {
-    let mut older = Vec::new();
+    let mut siblings = Vec::new();
     for entry in Dir::read_from(directory)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         let is_abandoned = final_name_of_partial(&name)
@@ -126,11 +127,11 @@ fn prune(directory: &OwnedFd, new: &str, keep: u32, age_min_s: u64) -> io::Resul
         if is_abandoned {
             unlink_if_exists(directory, name)?;
         } else if is_sibling(&name, new) {
-            older.push(name);
+            siblings.push(name);
         }
     }
 
-    for name in expired_files(&older, new, keep, age_min_s) {
+    for name in expired_files(&siblings, new, keep, age_min_s) {
         info!("deleting the expired backup {name}");
         unlink_if_exists(directory, name)?;
     }

@@ -29,7 +29,8 @@ const ALL_DISKS_TIMEOUT: Duration = Duration::from_secs(80);
 
 const ZFS_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Returns the kernel's names of the disks that have a device, such as `sda`, sorted.
+/// Returns the kernel's names of the disks that have a device, such as `sda`. Shorter names come
+/// first, so that `sdz` precedes `sdaa`.
 pub fn physical_disks() -> Vec<String> {
     let entries = fs::read_dir("/sys/block").into_iter().flatten().flatten();
     let names = entries
@@ -43,9 +44,8 @@ pub fn physical_disks() -> Vec<String> {
 
 /// Matches optical and floppy drives, and the hidden paths of a multipath NVMe disk (`nvme0c0n1`).
 fn is_ignored(name: &str) -> bool {
-    name.starts_with("sr")
-        || name.starts_with("fd")
-        || (name.starts_with("nvme") && name.contains('c'))
+    let is_nvme_path = name.starts_with("nvme") && name.contains('c');
+    name.starts_with("sr") || name.starts_with("fd") || is_nvme_path
 }
 
 /// Returns the state of each imported ZFS pool. Unlike `zpool`, this works while one is suspended.
@@ -103,7 +103,8 @@ async fn check_disk(name: &str) -> (Disk, Counters) {
     let mut command = clean_command("smartctl");
     // Some SSDs are always in standby, and waking one costs nothing.
     let rotational = fs::read_to_string(format!("/sys/block/{name}/queue/rotational"));
-    if !rotational.is_ok_and(|flag| flag.trim() == "0") {
+    let is_ssd = rotational.is_ok_and(|flag| flag.trim() == "0");
+    if !is_ssd {
         command.arg("--nocheck=standby");
     }
     command.args(["--json", "--info", "--health", "--attributes", &device]);

@@ -188,18 +188,20 @@ fn check_access(
     path: &str,
     storage: &Storage,
 ) -> Result<HostResponse, StorageError> {
-    match (report.is_read_only, storage.needs_writes()) {
-        (true, true) => Err(StorageError::Unusable(format!(
+    let needs_writes = storage.needs_writes();
+    if report.is_read_only && needs_writes {
+        Err(StorageError::Unusable(format!(
             "{path} is read-only: look for disk errors with `dmesg`; if it is meant to be, limit the storage's content to ISO images and templates, or add ro to a share's options"
-        ))),
-        (true, false) if !storage.is_read_only() => {
-            Ok(HostResponse::Limited(report.usage, "it is read-only".to_owned()))
-        }
-        (false, true) if report.is_write_denied => Ok(HostResponse::Limited(
+        )))
+    } else if report.is_read_only && !storage.is_read_only() {
+        Ok(HostResponse::Limited(report.usage, "it is read-only".to_owned()))
+    } else if needs_writes && report.is_write_denied {
+        Ok(HostResponse::Limited(
             report.usage,
             "its server does not let root write to it".to_owned(),
-        )),
-        _ => Ok(HostResponse::Active(report.usage)),
+        ))
+    } else {
+        Ok(HostResponse::Active(report.usage))
     }
 }
 
@@ -228,6 +230,7 @@ async fn install_and_start_mount_unit(
     let name = unit.name.as_str();
     let old_unit = tokio::fs::read_to_string(&file).await.ok();
     let is_up = is_mounted(path)?;
+    // The outer `Option` says whether the unit's file exists, the inner whether peerage wrote it.
     match old_unit.as_deref().map(MountUnit::storage_of) {
         Some(Some((owner, _))) if owner == id => {}
         Some(Some((owner, _))) => {
@@ -252,12 +255,12 @@ async fn install_and_start_mount_unit(
 
     // Write the unit first: it is how the credentials file is found for cleanup after the storage
     // is deleted.
-    let is_new = write_or_remove(file, Some(unit.text.clone()), 0o644).await?;
+    let is_unit_changed = write_or_remove(file, Some(unit.text.clone()), 0o644).await?;
     write_or_remove(state_file_path(path, "credentials"), unit.credentials.clone(), 0o600).await?;
     let keep_marker = (!create_missing).then(String::new);
     write_or_remove(state_file_path(path, KEEP), keep_marker, 0o600).await?;
 
-    let is_loaded = !is_new
+    let is_loaded = !is_unit_changed
         && unit_property(name, "NeedDaemonReload").await? == "no"
         && unit_property(name, "UnitFileState").await? == "enabled";
     if !is_loaded {
@@ -312,7 +315,8 @@ pub(crate) struct ManagedMount {
 }
 
 impl ManagedMount {
-    /// Lists all managed mount units, except those of the storages in `retained`.
+    /// Lists all managed mount units, except those of the storages in `retained`. It maps a storage's
+    /// ID to the mount point to keep, or to `None` to keep any.
     pub(crate) async fn list_except(
         mut retained: BTreeMap<String, Option<String>>,
     ) -> io::Result<Vec<Self>> {
@@ -366,7 +370,8 @@ impl ManagedMount {
         // A directory that is missing or not empty is left alone.
         let keep = state_file_path(path, KEEP);
         let _ = run_blocking(path, move |path| {
-            set_immutable(&open_mount_point(path, false)?, false);
+            let create_missing = false;
+            set_immutable(&open_mount_point(path, create_missing)?, false);
             if keep.exists() { Ok(()) } else { fs::remove_dir(path) }
         })
         .await;

@@ -109,7 +109,8 @@ fn check_storage(
         || is_read_only_after_errors(&read_mount_table()?, &path);
     let mut is_write_denied = !folders.is_empty();
     for folder in folders {
-        let subdir = open_descendant_dir(storage.try_clone()?, Path::new(&folder), true);
+        let create_subdirs = true;
+        let subdir = open_descendant_dir(storage.try_clone()?, Path::new(&folder), create_subdirs);
         let subdir = subdir.map_err(|error| {
             let remedy = match (type_name.as_str(), error.kind()) {
                 ("nfs", io::ErrorKind::PermissionDenied) => ROOT_SQUASH_REMEDY,
@@ -158,6 +159,7 @@ pub(crate) fn resolve_parent(path: &Path) -> io::Result<PathBuf> {
 /// Returns whether `path` is a mount point. Reads only the mount table, so it cannot hang on a file
 /// system.
 pub(crate) fn is_mounted(path: &str) -> io::Result<bool> {
+    // The fifth field is the mount point (proc_pid_mountinfo(5)).
     Ok(read_mount_table()?.lines().any(|line| line.split(' ').nth(4) == Some(path)))
 }
 

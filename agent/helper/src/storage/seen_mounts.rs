@@ -62,6 +62,7 @@ fn record_path(directory: &str) -> PathBuf {
 /// Returns the innermost mount point at or above `directory`. An automount point counts, because
 /// an access to it either mounts the disk or fails.
 fn containing_mount(table: &str, directory: &str) -> String {
+    // The fifth field is the mount point (proc_pid_mountinfo(5)).
     let points = table.lines().filter_map(|line| line.split(' ').nth(4)).map(unescape);
     let above = points.filter(|point| Path::new(directory).starts_with(point));
     above.max_by_key(String::len).unwrap_or_else(|| "/".to_owned())

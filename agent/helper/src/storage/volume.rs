@@ -68,6 +68,7 @@ pub(crate) fn activate(volume: &Volume, is_active: bool) -> Result<PoolStatus, S
 }
 
 fn activate_thin_pool(vgname: &str, thinpool: &str) -> Result<Option<PoolStatus>, StorageError> {
+    // A missing volume group gets an error of its own.
     volume_group_report(vgname)?;
     let pool = format!("{vgname}/{thinpool}");
     let remedy = "create it with `lvcreate --type thin-pool`";
@@ -156,8 +157,10 @@ fn connect_to_portal(portal: &str) -> io::Result<()> {
     let host = portal.trim_matches(['[', ']']);
     let mut outcome = Err(io::ErrorKind::NotFound.into());
     for address in portal.to_socket_addrs().or_else(|_| (host, ISCSI_PORT).to_socket_addrs())? {
-        outcome =
-            outcome.or_else(|_| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).map(drop));
+        outcome = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).map(drop);
+        if outcome.is_ok() {
+            break;
+        }
     }
     outcome
 }

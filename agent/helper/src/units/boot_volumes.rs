@@ -44,7 +44,8 @@ pub(crate) async fn record(id: &str, volume: Option<&Volume>) -> Result<(), Stor
         .filter(|volume| matches!(volume.type_name(), "iscsi" | "lvm" | "lvmthin" | "zfspool"));
     let text = local.and_then(|volume| serde_json::to_string(volume).ok());
     let _lock = LOCK.lock().await;
-    if write_or_remove(record_path(id), text, 0o600).await? || local.is_some() {
+    let is_changed = write_or_remove(record_path(id), text, 0o600).await?;
+    if is_changed || local.is_some() {
         reconcile_unit().await?;
     }
     Ok(())
@@ -116,11 +117,13 @@ pub fn restore_storage_main() -> Result<(), AllowlistError> {
 
 /// Activates storages concurrently, so that one that hangs holds up no other.
 fn activate_all(volumes: Vec<(Volume, String)>) {
+    // Nothing is sent. The wait ends when every thread has dropped its sender, or at the timeout.
     let (running, all_ended) = mpsc::channel::<()>();
     for (volume, id) in volumes {
         let running = running.clone();
         thread::spawn(move || {
-            if let Err(why) = volume::activate(&volume, false) {
+            let is_active = false;
+            if let Err(why) = volume::activate(&volume, is_active) {
                 eprintln!("storage/{id}: {why}");
             }
             drop(running);

@@ -106,6 +106,7 @@ fn stop_idle_daemons() -> io::Result<()> {
     systemctl(&["stop", SANLOCK, WDMD])
 }
 
+/// Returns whether the output of `sanlock client status` lists a lockspace.
 fn has_lockspace(status: &str) -> bool {
     status.lines().any(|line| line.starts_with("s "))
 }

@@ -43,7 +43,8 @@ pub fn install(allowlist_path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns `false` if root has masked the unit.
+/// Writes and enables a unit. Does nothing and returns `false` if root has masked it, which makes
+/// its file a symlink.
 pub(crate) fn write_and_enable(unit: &str, template: &str) -> io::Result<bool> {
     let file = Path::new(UNIT_DIR).join(unit);
     if file.is_symlink() {

@@ -91,6 +91,7 @@ fn read_devices(root: &Path) -> Vec<Device> {
 pub fn check(root: &Path, timeout: u32) -> Result<(), WatchdogError> {
     let devices = read_devices(root);
     let options = fs::read_to_string(root.join(CHOICE_FILE)).unwrap_or_default();
+    // This matches the end of a line that `choose_main` writes.
     let chosen =
         devices.iter().find(|device| options.ends_with(&format!("-w {}\"\n", device.path)));
     let active = devices.iter().find(|device| device.is_active);
@@ -136,10 +137,14 @@ fn find_usable(root: &Path, probe: impl Fn(&str) -> bool) -> Option<String> {
     candidates.retain(|device| !device.is_active && !device.is_unstoppable);
     candidates.sort_by_key(Device::is_software);
     candidates.into_iter().map(|device| device.path).find(|path| {
-        probe(path)
-            && read_devices(root)
-                .iter()
-                .any(|device| device.path == *path && device.fires_after() <= Some(DEFAULT_TIMEOUT))
+        if !probe(path) {
+            return false;
+        }
+        // The probe has set the timeout, so it is read again. If sysfs has none, the probe suffices.
+        read_devices(root).iter().any(|device| {
+            device.path == *path
+                && device.fires_after().is_none_or(|seconds| seconds <= DEFAULT_TIMEOUT)
+        })
     })
 }
 

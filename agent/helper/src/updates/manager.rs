@@ -48,7 +48,11 @@ impl DefaultCommand {
     pub(crate) const ALL: [Self; 3] = [Self::Refresh, Self::Upgrade, Self::UpgradePeerage];
 
     pub(crate) fn name(self) -> &'static str {
-        ["refresh", UPGRADE, UPGRADE_PEERAGE][self as usize]
+        match self {
+            Self::Refresh => "refresh",
+            Self::Upgrade => UPGRADE,
+            Self::UpgradePeerage => UPGRADE_PEERAGE,
+        }
     }
 
     /// Recognizes a default command that root has not edited.
@@ -79,11 +83,14 @@ impl PackageManager {
     }
 
     fn action(self, command: DefaultCommand) -> &'static str {
-        let actions = match self {
-            Self::Apt => ["update", "dist-upgrade", "install --only-upgrade peerage"],
-            Self::Dnf => ["makecache", "upgrade", "upgrade peerage"],
-        };
-        actions[command as usize]
+        match (self, command) {
+            (Self::Apt, DefaultCommand::Refresh) => "update",
+            (Self::Apt, DefaultCommand::Upgrade) => "dist-upgrade",
+            (Self::Apt, DefaultCommand::UpgradePeerage) => "install --only-upgrade peerage",
+            (Self::Dnf, DefaultCommand::Refresh) => "makecache",
+            (Self::Dnf, DefaultCommand::Upgrade) => "upgrade",
+            (Self::Dnf, DefaultCommand::UpgradePeerage) => "upgrade peerage",
+        }
     }
 
     /// Returns the command line that installs packages without their recommendations. It removes
@@ -118,10 +125,11 @@ impl PackageManager {
     /// Returns when the package lists last changed.
     pub(super) fn lists_ms(self) -> Option<u64> {
         match self {
-            // The lists themselves carry the server's time stamps.
             Self::Apt => {
+                // Without a package index, the host has no lists.
                 entries("/var/lib/apt/lists")
                     .find(|path| path.to_string_lossy().contains("_Packages"))?;
+                // The lists themselves carry the server's time stamps.
                 newest_ms(["/var/lib/apt/lists", "/var/lib/apt/periodic/update-success-stamp"])
             }
             Self::Dnf => {

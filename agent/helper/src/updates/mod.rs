@@ -83,9 +83,9 @@ pub(super) async fn add_packages(
         return;
     };
     report.manager = Some(if manager == PackageManager::Apt { "apt" } else { "dnf" }.to_owned());
-    let record = record.map(RefreshRecord::load).unwrap_or_default();
+    let last_refresh = record.map(RefreshRecord::load).unwrap_or_default();
     let lists_ms = manager.lists_ms();
-    report.refreshed_ms = record.refreshed_ms(lists_ms);
+    report.refreshed_ms = last_refresh.refreshed_ms(lists_ms);
     let listed = match lists_ms {
         Some(_) => {
             let changed_ms = [lists_ms.max(report.refreshed_ms), manager.installed_ms()];
@@ -100,7 +100,7 @@ pub(super) async fn add_packages(
         }
         Err(why) => report.error = Some(why.to_string()),
     }
-    if let Some(why) = record.error {
+    if let Some(why) = last_refresh.error {
         report.error = Some(format!(
             "the last refresh failed, so updates may be missing: {why}; fix that, then run `peerage rollout refresh`"
         ));
@@ -140,8 +140,10 @@ fn is_reboot_required(root: &Path) -> bool {
     let booted_s = stat.lines().find_map(|line| line.strip_prefix("btime ")?.parse::<i64>().ok());
 
     let is_container = root.join("run/systemd/container").exists();
-    root.join("run/reboot-required").exists()
-        || !is_container && entries(root.join("boot")).any(|path| is_new_kernel(&path, booted_s))
+    if root.join("run/reboot-required").exists() {
+        return true;
+    }
+    !is_container && entries(root.join("boot")).any(|path| is_new_kernel(&path, booted_s))
 }
 
 fn is_new_kernel(path: &Path, booted_s: Option<i64>) -> bool {

@@ -43,6 +43,7 @@ impl PackageJob {
         let error = Self::run_when_unlocked(&manager.refresh_line(), run).await.err();
         let complete_ms = if error.is_some() { before_ms } else { Some(to_ms(SystemTime::now())) };
         let record = RefreshRecord { complete_ms, error: error.map(|error| error.to_string()) };
+        // A failed refresh is recorded too, and its error takes precedence over that of the save.
         let saved = record.save(&self.refresh_record);
         if let Some(why) = record.error {
             return Err(UpdateError::Refresh { why });

@@ -95,6 +95,12 @@ pub const FLAGS: [&str; 3] = ["replace", "web_metrics_open", "mirror_secrets"];
 /// Maximum number of unknown environment variables named in a warning.
 const UNKNOWN_VARIABLES_LISTED_MAX: usize = 8;
 
+/// The largest values of `task_log_days` and `task_log_mb`.
+const TASK_LOG_DAYS_MAX: u64 = 3650;
+const TASK_LOG_MB_MAX: u64 = 1000;
+
+const BYTES_PER_MB: u64 = 1_000_000;
+
 /// The placeholder for Join Information when the configuration is displayed.
 const HIDDEN: &str = "(given, not shown)";
 
@@ -394,11 +400,11 @@ impl Config {
             unknown_variables: Vec::new(),
             trusted_proxy_networks: proxies,
             task_log_limits: (
-                parse_limit(&raw.task_log_days, 3650)
+                parse_limit(&raw.task_log_days, TASK_LOG_DAYS_MAX)
                     .map_err(|error| invalid(figment, "task_log_days", error))?,
-                parse_limit(&raw.task_log_mb, 1000)
+                parse_limit(&raw.task_log_mb, TASK_LOG_MB_MAX)
                     .map_err(|error| invalid(figment, "task_log_mb", error))?
-                    * 1_000_000,
+                    * BYTES_PER_MB,
             ),
             web_libraries: raw.web_libraries,
             saves_history: raw.history == Switch::On,
@@ -426,7 +432,8 @@ impl Config {
     /// # Errors
     /// It is no longer valid.
     pub fn pending_keys(&self) -> Result<Vec<&'static str>, ConfigError> {
-        Ok(self.keys_needing_restart(&Self::load(&self.sources.0, &self.sources.1)?))
+        let Sources(flags, environment) = &self.sources;
+        Ok(self.keys_needing_restart(&Self::load(flags, environment)?))
     }
 
     fn keys_needing_restart(&self, new: &Self) -> Vec<&'static str> {
@@ -646,6 +653,7 @@ fn parse_connections(value: &Value) -> Result<usize, ValueError> {
         .ok_or(ValueError::Connections)
 }
 
+/// Parses a number from 1 to `max`, which is a string if it comes from the environment.
 fn parse_limit(value: &Value, max: u64) -> Result<u64, ValueError> {
     let number = value.as_str().map_or(value.deserialize().ok(), |text| text.parse().ok());
     number.filter(|number| (1..=max).contains(number)).ok_or(ValueError::Limit { max })

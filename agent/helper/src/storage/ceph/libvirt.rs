@@ -102,6 +102,7 @@ fn unused_configs() -> Vec<(String, String)> {
     unused
 }
 
+/// Derives a stable UUID from a login. `VmId` serves only as a UUID type here.
 fn secret_uuid(login: &CephLogin<'_>) -> VmId {
     let digest = Sha256::digest(login.secret_usage());
     VmId::from_random(digest[..16].iter().fold(0, |bits, byte| bits << 8 | u128::from(*byte)))

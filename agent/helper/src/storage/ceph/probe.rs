@@ -109,9 +109,13 @@ fn store_connection(
     monitor_map: &Value,
 ) -> Result<(), StorageError> {
     let monitors = if monhost.is_empty() { list_monitors(monitor_map) } else { monhost.join(",") };
-    let fsid = monitor_map["fsid"].as_str().filter(|fsid| is_ceph_fsid(fsid));
-    let Some(fsid) = fsid.filter(|_| !monitors.is_empty()) else {
-        return Err(StorageError::Unusable("the output of `ceph mon dump` cannot be read".into()));
+    let fsid = match monitor_map["fsid"].as_str() {
+        Some(fsid) if is_ceph_fsid(fsid) && !monitors.is_empty() => fsid,
+        _ => {
+            return Err(StorageError::Unusable(
+                "the output of `ceph mon dump` cannot be read".into(),
+            ));
+        }
     };
     let connection = CephConnection {
         storage: id.to_owned(),

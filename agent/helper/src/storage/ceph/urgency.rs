@@ -13,6 +13,10 @@ use super::error::{CephError, CephErrorKind};
 const DEFAULT_TIMEOUT_S: u32 = 40;
 const MONITOR_TIMEOUT_S: u32 = 15;
 
+/// How long a request to a pool may take with each [`Urgency`], in seconds.
+const QUERY_TIMEOUT_S: u32 = 5;
+const CHECK_TIMEOUT_S: u32 = 10;
+
 type Answer = Result<Vec<u8>, CephError>;
 
 static URGENCY: OnceLock<Urgency> = OnceLock::new();
@@ -38,8 +42,8 @@ impl Urgency {
 
 pub(super) fn timeout_options() -> [String; 3] {
     let osd_timeout = match URGENCY.get() {
-        Some(Urgency::Query) => 5,
-        Some(Urgency::Check) => 10,
+        Some(Urgency::Query) => QUERY_TIMEOUT_S,
+        Some(Urgency::Check) => CHECK_TIMEOUT_S,
         None => DEFAULT_TIMEOUT_S,
     };
     let monitor_timeout = osd_timeout.min(MONITOR_TIMEOUT_S);
