@@ -31,6 +31,9 @@ const REBOOT_REPLICATION_TIMEOUT: Duration = Duration::from_secs(15);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(180);
 const WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// Every write asks for receipts, which show the members that have stored it.
+const WANTS_RECEIPT: bool = true;
+
 /// How a step has ended, if it has not failed.
 pub(super) enum StepOutcome {
     Done,
@@ -58,31 +61,35 @@ impl<'a> StepRecorder<'a> {
         let now_ms = node.now().wall_ms;
         let had_peers = !membership.members.alive().is_empty();
         let was_in_maintenance = membership.labels().maintenance(&me).is_some();
-        let claim = membership.replica.transact(Actor::agent(), true, move |replica, views| {
-            let records = RolloutRecords::of(replica);
-            let is_turn = records.is_turn_of(&me, |node| views.roster.is_current(node), now_ms);
-            let rollout = records.latest.clone().filter(|_| is_turn).ok_or(())?;
-            if !had_peers && needs_witness(&rollout, &views.roster, me) {
-                return Err(());
-            }
-            // What an earlier attempt has broken must not count as normal.
-            let Step { notices, problems, .. } = records.step(&me).cloned().unwrap_or_default();
-            let step = Step {
-                rollout: rollout.id.clone(),
-                attempt: rollout.control.attempt,
-                phase: StepPhase::Starting,
-                since_ms: now_ms,
-                lease_until_ms: now_ms + LEASE_MS,
-                notices,
-                problems,
-                had_peers,
-                drains: rollout.plan.drain,
-                was_in_maintenance,
-                ..Step::default()
-            };
-            let edit = Step::edit(Some(&step), &me);
-            Ok(((rollout, step, records.last_step(&me).cloned()), vec![edit]))
-        });
+        let claim =
+            membership.replica.transact(Actor::agent(), WANTS_RECEIPT, move |replica, views| {
+                let records = RolloutRecords::of(replica);
+                let is_turn = records.is_turn_of(&me, |node| views.roster.is_current(node), now_ms);
+                if !is_turn {
+                    return Err(());
+                }
+                let rollout = records.latest.clone().ok_or(())?;
+                if !had_peers && needs_witness(&rollout, &views.roster, me) {
+                    return Err(());
+                }
+                // What an earlier attempt has broken must not count as normal.
+                let Step { notices, problems, .. } = records.step(&me).cloned().unwrap_or_default();
+                let step = Step {
+                    rollout: rollout.id.clone(),
+                    attempt: rollout.control.attempt,
+                    phase: StepPhase::Starting,
+                    since_ms: now_ms,
+                    lease_until_ms: now_ms + LEASE_MS,
+                    notices,
+                    problems,
+                    had_peers,
+                    drains: rollout.plan.drain,
+                    was_in_maintenance,
+                    ..Step::default()
+                };
+                let edit = Step::edit(Some(&step), &me);
+                Ok(((rollout, step, records.last_step(&me).cloned()), vec![edit]))
+            });
         let ((rollout, step, earlier), write) = claim.await.ok()?;
 
         // A rival claim or a cancellation may arrive while the members store this one.
@@ -90,7 +97,8 @@ impl<'a> StepRecorder<'a> {
         let is_witnessed = recorder.wait_for_members(write, REPLICATION_TIMEOUT).await;
         let roster = membership.roster();
         let records = membership.replica.read(RolloutRecords::of).await.unwrap_or_default();
-        if (is_witnessed || !needs_witness(&rollout, &roster, me))
+        let lacks_witness = !is_witnessed && needs_witness(&rollout, &roster, me);
+        if !lacks_witness
             && records.upholds_claim(&rollout, &me, |node| roster.is_current(node), now_ms)
         {
             info!(rollout = %rollout.id, command = rollout.plan.command, "the step begins");
@@ -269,7 +277,7 @@ impl<'a> StepRecorder<'a> {
             let write = self
                 .membership
                 .replica
-                .transact(Actor::agent(), true, |_, _| Ok::<_, Infallible>(((), edits)));
+                .transact(Actor::agent(), WANTS_RECEIPT, |_, _| Ok::<_, Infallible>(((), edits)));
             match write.await {
                 Ok(((), write)) => return Ok(self.wait_for_members(write, timeout).await),
                 Err(_) if started.elapsed() < WRITE_TIMEOUT => sleep(WRITE_RETRY_DELAY).await,

@@ -53,7 +53,8 @@ enum Clearance {
 impl<H: RolloutHost> StepRunner<'_, H> {
     /// Performs a step that has just been claimed.
     pub(super) async fn perform(&self) -> Result<StepOutcome, StepError> {
-        if !self.prepare().await? {
+        let may_begin = self.prepare().await?;
+        if !may_begin {
             return Ok(StepOutcome::Withdrawn);
         }
         if let Err(why) = self.begin().await {
@@ -252,6 +253,7 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         Some(self.read_records().await?.0)
     }
 
+    /// Returns [`Self::current_rollout`] with the records that it was read from.
     async fn read_records(&self) -> Option<(Rollout, RolloutRecords)> {
         let records = self.membership.replica.read(RolloutRecords::of).await.ok()?;
         let rollout = records.latest.clone().filter(|latest| {

@@ -129,7 +129,7 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         // After a shutdown of the whole cluster, the first host that is back has no peers.
         let step = Step { had_peers: false, ..self.recorder.step().await };
         let booted = self.run_as_job("rollout.shutdown", self.wait_for_boot(&step)).await;
-        let resumed = async {
+        let resuming = async {
             if let Some(mark) = self.maintenance().powered_on_edit() {
                 self.recorder.write(mark).await?;
             }
@@ -139,7 +139,7 @@ impl<H: RolloutHost> StepRunner<'_, H> {
             }
             self.maintenance().end().await
         };
-        let resumed = resumed.await;
+        let resumed = resuming.await;
         if resumed.is_err() {
             self.clear_mark().await;
         }

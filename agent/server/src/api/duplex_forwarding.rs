@@ -184,13 +184,22 @@ struct IncomingStream {
     connections: mpsc::Receiver<Connection>,
 }
 
+impl IncomingStream {
+    /// Returns whether the forwarding member is known to have restarted since it opened the stream.
+    fn has_peer_restarted(&self) -> bool {
+        match (self.boot, self.agent.boot_of(self.node)) {
+            (Some(at_open), Some(current)) => at_open != current,
+            _ => false,
+        }
+    }
+}
+
 #[async_trait]
 impl Reconnect for IncomingStream {
     async fn next_connection(&mut self, is_broken: bool) -> Option<Connection> {
         // An agent that has restarted resumes nothing, and its user may want the serial port again.
         let restarted = async {
-            while self.agent.boot_of(self.node).zip(self.boot).is_none_or(|(now, then)| now == then)
-            {
+            while !self.has_peer_restarted() {
                 sleep(RETRY_INTERVAL).await;
             }
         };

@@ -58,8 +58,11 @@ impl Agent {
         let requests =
             Vec::from_iter(members.into_iter().map(|member| (request_for(&member), member)));
         let ask = move |(request, member): (O, Member)| async move {
-            let is_asked = member.state == MemberState::Alive
-                || limits.asks_suspects && member.state != MemberState::Down;
+            let is_asked = if limits.asks_suspects {
+                member.state != MemberState::Down
+            } else {
+                member.state == MemberState::Alive
+            };
             let node = match self.resolve_target(&member.id) {
                 Ok(Target::There(node)) if is_asked => node,
                 _ => return (member, Err(MemberError::NotAsked)),

@@ -148,12 +148,13 @@ fn add_grant(tx: &AccessTxContext<'_>, request: AddGrant, id: GrantId) -> ApiRes
         return Err(refused_error(message).hint("no change is needed"));
     }
 
-    let definition = match role {
+    // Nodes of 0.4 ignore a deny rule with a built-in role that they lack, unless it has a record.
+    let role_record = match role {
         RoleRef::BuiltIn(role) => role.record_edit(tx.audit_stamp),
         RoleRef::Custom(_) => None,
     };
     let mut edits =
-        Vec::from_iter(definition.filter(|(path, _)| tx.replica.document(path).is_none()));
+        Vec::from_iter(role_record.filter(|(path, _)| tx.replica.document(path).is_none()));
     edits.push((Subject::Grant(id).path(), grant.create_edit(tx.audit_stamp)));
     Ok(((), edits))
 }
@@ -184,6 +185,7 @@ fn remove_grant(
 ) -> ApiResult<(api::Grant, Edits)> {
     let stamp = tx.audit_stamp;
     let policy = tx.policy;
+    // A removal on trial only suspends the grant.
     let until_ms =
         trial_duration.map(|trial_duration| stamp.at_ms + trial_duration.as_millis() as u64);
     let end_edit = match until_ms {

@@ -233,9 +233,11 @@ impl Serve<SetRole> for Agent {
                 .map(|name| validate_new_name(&name, "role", taken))
                 .transpose()
                 .at_field("name")?;
-            if privileges.is_some_and(|privileges| {
+            // A deny rule denies `role.maybe`, the privileges in any concurrent write of the role.
+            let drops_privilege = privileges.is_some_and(|privileges| {
                 role.maybe.members().any(|privilege| !privileges.contains(privilege))
-            }) {
+            });
+            if drops_privilege {
                 check_no_deny_rules(tx, Subject::Role(role.id))?;
             }
             let name = name.as_deref();

@@ -87,6 +87,7 @@ impl VisibilityFilter {
         for guest in guests {
             let Ok(node) = guest.node_id.parse::<NodeId>() else { continue };
             let pools = access.pools_of(node, guest.engine, &guest.key);
+            // Concurrent writes can name several pools. The guest is listed in each, as a conflict.
             for id in &pools.maybe {
                 members.entry(*id).or_default().push(PoolGuest {
                     node: guest.node.clone(),

@@ -99,6 +99,7 @@ impl Move {
         self.authorize_on_guest(policy, Privilege::GuestAudit)?;
         self.authorize_on_guest(policy, MODIFY)?;
 
+        // `before.maybe` has every pool that a concurrent write names, so there can be several.
         let before = access.pools_of(self.node, self.guest.engine, &self.guest.key);
         let after = match self.direction {
             Direction::Into { .. } => Some(pool.id),

@@ -25,6 +25,9 @@ use crate::api::failure::refused_error;
 use crate::api::members::host_in_url;
 use crate::api::{Agent, List, Serve, WebStatus};
 
+/// The shortest prefix of its ID that can name a session.
+const ID_PREFIX_BYTES_MIN: usize = 8;
+
 impl Serve<GetSelf> for Agent {
     async fn serve(&self, caller: &Caller, _: GetSelf) -> ApiResult<CallerInfo> {
         let policy = self.sign_in.rights().policy();
@@ -32,7 +35,10 @@ impl Serve<GetSelf> for Agent {
             let everywhere = is_allowed_everywhere(&policy, caller, privilege);
             let on = if everywhere { Resource::Root } else { Resource::Anywhere };
             let decision = decide(&policy, caller, privilege.on(on));
-            let reason = decision.allows().then(|| decision.reason(&policy))?;
+            if !decision.allows() {
+                return None;
+            }
+            let reason = decision.reason(&policy);
             Some(HeldPrivilege { right: privilege.to_string(), everywhere, reason })
         });
         Ok(CallerInfo {
@@ -197,7 +203,9 @@ impl Serve<EndSession> for Agent {
     async fn serve(&self, caller: &Caller, request: EndSession) -> ApiResult<api::Session> {
         let (owner, mut sessions) =
             self.list_user_sessions(caller, request.user.as_deref()).await?;
-        sessions.retain(|session| request.id.len() >= 8 && session.id.starts_with(&request.id));
+        sessions.retain(|session| {
+            request.id.len() >= ID_PREFIX_BYTES_MIN && session.id.starts_with(&request.id)
+        });
         if sessions.len() != 1 {
             let many = if sessions.is_empty() { "no" } else { "more than one" };
             let message = format!("{many} session matches {:?}", request.id);

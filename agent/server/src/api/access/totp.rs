@@ -28,6 +28,7 @@ impl Serve<SetTotp> for Agent {
             _ if request.off => self.disable_totp(caller, request).await,
             Some(key) => self.enable_totp(caller, request, &key).await,
             None => {
+                // Only offer a key. A second request enables it, with the key and a code.
                 let policy = self.sign_in.rights().policy();
                 let name = find_user(&policy.access, &request.user)?.name.shown.clone();
                 let key = TotpKey::new(rand::random());
@@ -84,17 +85,18 @@ impl Agent {
             let mut sealer = Sealer::new(tx.replica, &tx.policy.roster);
             let field = TotpState::key_field();
             let text = json!(key.text());
-            let key = sealer.seal(&path, &field, &text, &mut rand::rng());
+            let sealed_key = sealer.seal(&path, &field, &text, &mut rand::rng());
             let mut edit = TotpState::enroll_edit(
                 account.codes.as_ref(),
                 &account.id,
-                key,
+                sealed_key,
                 &verified_code,
                 &recovery_codes,
             );
             // End existing sessions: one that was opened with the password alone may be an
             // attacker's.
-            edit.set.extend(user_edit(tx, account.id, &sign_out_update()).1.set);
+            let (_, sign_out) = user_edit(tx, account.id, &sign_out_update());
+            edit.set.extend(sign_out.set);
             Ok(((), [(path, edit)].into_iter().chain(sealer.into_new_epoch()).collect()))
         })
         .await?;

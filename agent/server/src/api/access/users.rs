@@ -128,7 +128,8 @@ fn update_user(tx: &AccessTxContext<'_>, request: SetUser) -> ApiResult<(UserId,
     // therefore ended on enabling as well as on disabling, which also covers accounts that
     // expired or that version 0.1 disabled.
     let is_renewed = expires.is_some() && account.has_expired(tx.audit_stamp.at_ms);
-    let ends_sessions = is_renewed || enabled == Some(account.disabled);
+    let is_toggled = enabled == Some(account.disabled);
+    let ends_sessions = is_renewed || is_toggled;
     let update = AccountUpdate {
         name,
         comment,
@@ -233,7 +234,8 @@ impl Agent {
         let name = account.name.shown.clone();
         let is_in_directory =
             access.realms().of_user(&account.id).is_some_and(|realm| realm.kind.is_directory());
-        if !is_own_session(caller, account) || account.password.is_none() && !is_in_directory {
+        let has_password = account.password.is_some() || is_in_directory;
+        if !is_own_session(caller, account) || !has_password {
             return Ok(name);
         }
         let current =
@@ -289,9 +291,9 @@ impl Serve<CanUser> for Agent {
         let policy = self.sign_in.rights().policy();
         let account = find_user(&policy.access, &request.user)?;
         let privilege: Privilege = request.right.parse().map_err(bad_request)?;
-        let place = policy.access.parse_resource_path(&request.path, &policy.roster);
-        place.map_err(bad_request)?;
+        policy.access.parse_resource_path(&request.path, &policy.roster).map_err(bad_request)?;
 
+        // Decide as if the user had signed in. The IDs of that session are placeholders.
         let by = AuthMethod::Session { id: SessionId([0; 16]), signer: NodeId([0; 32]) };
         let user = User { id: account.id, name: account.name.shown.clone(), by };
         let caller = Caller::User(user);

@@ -66,13 +66,13 @@ pub(super) async fn commit_access_edits_unchecked<T: Send + 'static>(
     let transacted = membership.replica.transact(actor, wants_receipt, move |replica, views| {
         let roster = views.roster.clone();
         let access = views.access.clone();
-        let now = Policy { roster, access: access.clone(), ..policy };
-        let tx = AccessTxContext { replica, access: &access, policy: &now, audit_stamp: &stamp };
+        let before = Policy { roster, access: access.clone(), ..policy };
+        let tx = AccessTxContext { replica, access: &access, policy: &before, audit_stamp: &stamp };
         let (answer, edits) = decide(&tx)?;
-        let after = access.with_edits(replica, &edits, Hlc::at(now.now_ms));
+        let after = access.with_edits(replica, &edits, Hlc::at(before.now_ms));
         let is_revocation = after.may_be_narrowed_by(&edits);
         if !may_lock_out {
-            check_no_lockout(&now, &Policy { access: Arc::new(after), ..now.clone() })?;
+            check_no_lockout(&before, &Policy { access: Arc::new(after), ..before.clone() })?;
         }
         Ok(((answer, is_revocation), edits))
     });
@@ -83,8 +83,8 @@ pub(super) async fn commit_access_edits_unchecked<T: Send + 'static>(
     Ok((answer, agent.sign_in.rights().policy()))
 }
 
-fn check_no_lockout(now: &Policy, after: &Policy) -> ApiResult<()> {
-    if !now.is_locked_out_by(after) {
+fn check_no_lockout(before: &Policy, after: &Policy) -> ApiResult<()> {
+    if !before.is_locked_out_by(after) {
         return Ok(());
     }
     let message = "no administrator would be left who can sign in";
@@ -137,16 +137,16 @@ pub(super) fn resolve_groups(access: &Access, names: &[String]) -> ApiResult<Vec
         .collect()
 }
 
-/// Resolves the names of the groups to leave to IDs. Only the current groups, given in `of`, are
-/// searched.
+/// Resolves the names of the groups to leave to IDs. Only the `current` groups are searched.
 pub(super) fn resolve_groups_to_leave(
     access: &Access,
-    of: &Groups,
+    current: &Groups,
     names: &[String],
 ) -> ApiResult<Vec<GroupId>> {
-    let group =
-        |name: &String| access.group_among(of, name).ok_or_else(|| not_found_error("group", name));
-    names.iter().map(group).collect()
+    names
+        .iter()
+        .map(|name| access.group_among(current, name).ok_or_else(|| not_found_error("group", name)))
+        .collect()
 }
 
 /// Checks that no deny rule depends on this group or role, since removing it would silently lift

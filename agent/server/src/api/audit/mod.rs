@@ -59,13 +59,13 @@ impl Serve<ListAuditEntries> for Agent {
         changes.sort_by_key(|(change, _)| std::cmp::Reverse((change.at, change.dot)));
 
         let held_bytes = size_of_val(&*changes);
-        let entries = changes.into_iter().filter_map(move |(change, is_in_effect)| {
+        let entries = changes.into_iter().filter_map(move |(change, is_in_force)| {
             let is_setting = !change.path.is_reserved();
             let summary =
                 if is_setting { None } else { Some(summarize_change(&change, &views, now_ms)?) };
             let roster = views.roster.clone();
             Some(Lazy::new(change.size_bytes(), move || {
-                audit_entry(id, &change, is_in_effect, summary, &roster)
+                audit_entry(id, &change, is_in_force, summary, &roster)
             }))
         });
         Ok(List::new(held_bytes, entries))
@@ -82,7 +82,7 @@ struct ChangeSummary {
 fn audit_entry(
     node: NodeId,
     change: &SignedChange,
-    is_in_effect: bool,
+    is_in_force: bool,
     summary: Option<ChangeSummary>,
     roster: &Roster,
 ) -> AuditEntry {
@@ -93,7 +93,7 @@ fn audit_entry(
             signer => format!("made-up key {}", signer.short()),
         },
         stamp: change.stamp().to_string(),
-        current: is_in_effect,
+        current: is_in_force,
         ..AuditEntry::default()
     };
     match summary {
@@ -140,9 +140,9 @@ fn summarize_change(change: &SignedChange, views: &Views, now_ms: u64) -> Option
             // admitted a member with it, so omit the entry.
             None
         } else {
-            let revoking = invites::is_invite_open(roster, &id, now_ms);
-            let revoking = revoking.then(|| format!("peerage invite remove {short}"));
-            member_summary(format!("created the invitation {short}"), revoking)
+            let is_open = invites::is_invite_open(roster, &id, now_ms);
+            let command = is_open.then(|| format!("peerage invite remove {short}"));
+            member_summary(format!("created the invitation {short}"), command)
         };
     }
     match access.describe_change(change, roster) {
@@ -162,9 +162,9 @@ fn member_summary(message: String, command: Option<String>) -> Option<ChangeSumm
     Some(ChangeSummary { kind: AuditEntryKind::Members, message, command })
 }
 
-/// Parses the ID from a change's path, if the path starts with `kind`.
-fn parse_record_id<I: std::str::FromStr>(change: &SignedChange, kind: &str) -> Option<I> {
-    change.path.as_str().strip_prefix(kind)?.parse().ok()
+/// Parses the ID from a change's path, if the path starts with `prefix`.
+fn parse_record_id<I: std::str::FromStr>(change: &SignedChange, prefix: &str) -> Option<I> {
+    change.path.as_str().strip_prefix(prefix)?.parse().ok()
 }
 
 /// Returns the CLI command that undoes an access-control change.
@@ -181,12 +181,12 @@ fn undo_command(change: &SignedChange, access: &Access) -> Option<String> {
             }
             change.set.contains_key("password").then(|| format!("peerage user passwd {name}"))
         }
-        Subject::Group(id) => {
-            let group = access.groups().find(|group| group.id == id && is_new)?;
+        Subject::Group(id) if is_new => {
+            let group = access.groups().find(|group| group.id == id)?;
             Some(format!("peerage group remove {}", group.name.shown))
         }
-        Subject::Role(id) => {
-            let role = access.custom_roles().find(|role| role.id == id && is_new)?;
+        Subject::Role(id) if is_new => {
+            let role = access.custom_roles().find(|role| role.id == id)?;
             Some(format!("peerage role remove {}", role.name.shown))
         }
         Subject::Grant(id) => {
@@ -196,7 +196,7 @@ fn undo_command(change: &SignedChange, access: &Access) -> Option<String> {
         Subject::Token(id) => {
             Some(format!("peerage token remove {}", access.token(&id)?.name.shown))
         }
-        Subject::Ended => None,
+        Subject::Group(_) | Subject::Role(_) | Subject::Ended => None,
     }
 }
 

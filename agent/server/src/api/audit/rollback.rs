@@ -102,11 +102,11 @@ impl RollbackTarget {
 
     /// Rejects a time before the oldest change, since the rollback would remove every setting.
     fn check_target_time(&self, replica: &Replica) -> Result<(), ApiError> {
-        let began = replica.changes().map(|change| change.at.wall_ms()).min().unwrap_or(0);
-        if self.at_ms >= began {
+        let created_ms = replica.changes().map(|change| change.at.wall_ms()).min().unwrap_or(0);
+        if self.at_ms >= created_ms {
             return Ok(());
         }
-        let message = format!("this cluster was created at {}", rfc3339(began));
+        let message = format!("this cluster was created at {}", rfc3339(created_ms));
         Err(refused_error(message).hint("choose a later time"))
     }
 
@@ -168,11 +168,13 @@ impl RollbackTarget {
 
     /// Returns as many edits as fit in the next commit.
     fn next_commit_edits(&self, replica: &Replica) -> Edits {
-        let edits = self.documents_in_scope(replica);
-        let edits = edits
-            .filter_map(|(path, document)| Some((path.clone(), self.restore_edit(document).0?)));
-        let mut edits = take_one_commit(edits, 0);
-        approval::truncate_to_fit_commit(&mut edits, 0);
+        let all_edits = self.documents_in_scope(replica).filter_map(|(path, document)| {
+            let (edit, _unknown) = self.restore_edit(document);
+            Some((path.clone(), edit?))
+        });
+        let other_edit_count = 0;
+        let mut edits = take_one_commit(all_edits, other_edit_count);
+        approval::truncate_to_fit_commit(&mut edits, other_edit_count);
         edits
     }
 }

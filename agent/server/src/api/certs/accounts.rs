@@ -87,23 +87,27 @@ impl Serve<AddAccount> for Agent {
         }
 
         // Store the account before it is registered, so that its key cannot be lost.
-        let is_new = before.url.is_none();
+        let is_unregistered = before.url.is_none();
+        let is_new = before.directory.is_empty();
         // If the terms of service have no HTTP URL (the pebble test CA uses a `data:` URL), record
         // the URL of the ACME directory instead.
         let tos_url = meta.terms_of_service.filter(|_| request.agree);
         let tos_url =
             tos_url.map(|url| if url.starts_with("http") { url } else { directory.clone() });
+        let contact =
+            Some(request.contact).filter(|contact| is_unregistered && !contact.is_empty());
         let mut edit = json_to_edit(json!({
             "directory": directory,
             "ca": request.ca,
-            "contact": Some(request.contact).filter(|contact| is_new && !contact.is_empty()),
+            "contact": contact,
             "tos_url": tos_url,
-            "eab-kid": request.eab_kid.filter(|_| is_new),
-            "eab-hmac-key": request.eab_hmac_key.filter(|_| is_new),
+            "eab-kid": request.eab_kid.filter(|_| is_unregistered),
+            "eab-hmac-key": request.eab_hmac_key.filter(|_| is_unregistered),
             "key": key,
         }))?;
         let path = document_path(ACCOUNTS, &name)?;
         self.commit_cert_edits(caller, move |replica, _| {
+            // A null above keeps the stored value.
             edit.unset.clear();
             // An account keeps its first key.
             if replica.document(&path).is_some_and(|document| document.value("key").is_some()) {
@@ -116,7 +120,7 @@ impl Serve<AddAccount> for Agent {
         // Register it. A new account that the CA refuses is removed again.
         match context.reconcile_account(&name).await {
             Ok(()) => Ok(self.account_to_api(caller, &name).await?),
-            Err(CertError::Ca(error)) if !error.is_transient() && before.directory.is_empty() => {
+            Err(CertError::Ca(error)) if !error.is_transient() && is_new => {
                 self.remove_document(caller, ACCOUNTS, name).await?;
                 Err(failed_error(error))
             }
@@ -129,7 +133,8 @@ impl Serve<AddAccount> for Agent {
 fn resolve_directory_url(request: &AddAccount, before: Option<&Account>) -> ApiResult<String> {
     let name_or_url =
         request.directory.as_deref().or(before.map(|account| account.directory.as_str()));
-    let name_or_url = name_or_url.unwrap_or(DIRECTORIES[0].0);
+    let (default_name, _) = DIRECTORIES[0];
+    let name_or_url = name_or_url.unwrap_or(default_name);
     let url = DIRECTORIES
         .iter()
         .find(|(name, _)| *name == name_or_url)
@@ -187,19 +192,23 @@ impl Serve<RolloverAccount> for Agent {
             // If a concurrent request has already stored a replacement key, keep that one: the CA
             // might already have accepted it.
             self.commit_cert_edits(caller, move |replica, _| {
-                let begun = replica.document(&path).and_then(|document| document.value("next-key"));
-                Ok(begun.is_none().then_some((path, edit)).into_iter().collect())
+                let next_key =
+                    replica.document(&path).and_then(|document| document.value("next-key"));
+                if next_key.is_some() {
+                    return Ok(Vec::new());
+                }
+                Ok(vec![(path, edit)])
             })
             .await?;
         }
 
-        let old = self.acme_account(&name)?.key;
+        let old_key = self.acme_account(&name)?.key;
         let settled = context.reconcile_account(&name).await;
-        let now = self.acme_account(&name)?;
+        let after = self.acme_account(&name)?;
         match settled {
-            Err(error) if now.next_key.is_some() => Err(failed_error(error).hint(RETRY_HINT)),
+            Err(error) if after.next_key.is_some() => Err(failed_error(error).hint(RETRY_HINT)),
             Err(error) => Err(failed_error(error).hint("the account's key was not changed")),
-            Ok(()) if now.key == old => Err(failed_error("the CA rejected the new key")),
+            Ok(()) if after.key == old_key => Err(failed_error("the CA rejected the new key")),
             Ok(()) => self.account_to_api(caller, &name).await,
         }
     }

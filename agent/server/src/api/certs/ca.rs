@@ -30,10 +30,11 @@ impl Serve<GetCa> for Agent {
         let holders = secrets.iter().flat_map(|secret| &secret.to);
         let known_to: BTreeSet<_> = holders.map(|node| fleet.roster.name_of(node)).collect();
         let roots = x509::certificates(&authority.roots()).map_err(failed_error)?;
-        let roots = roots.iter().zip(["key", "next-key"]).map(|(der, key)| {
+        // The current root comes first, then the new one of a rotation.
+        let roots = roots.iter().zip(["key", "next-key"]).map(|(der, key_field)| {
             let root = x509::leaf(der).map_err(failed_error)?;
             let fingerprint = x509::fingerprint(der);
-            let exposed = secrets.iter().any(|secret| secret.field.as_str() == key);
+            let exposed = secrets.iter().any(|secret| secret.field.as_str() == key_field);
             Ok(CaRoot { name: root.issuer, fingerprint, until_ms: root.until_ms, exposed })
         });
         Ok(Ca {
@@ -61,19 +62,19 @@ impl Serve<InitCa> for Agent {
         let permitted = (!unconstrained).then(|| Authority::constraints(&permit, &fleet.roster));
         let root = generate_root_ca(&fleet, permitted.as_deref())?;
         let certificate = root.certificate().map_err(failed_error)?;
-        let mut extra = Edits::new();
+        let mut other_edits = Edits::new();
         if !fleet.catalog.specs.contains_key(WEB_UI_CERT) {
             let domains =
-                permit.iter().filter(|name| !name.contains('/') && name.parse::<IpAddr>().is_err());
-            let below = domains.map(|domain| format!("{{node}}.{domain}"));
+                permit.iter().filter(|name| !is_subnet(name) && name.parse::<IpAddr>().is_err());
+            let node_domains = domains.map(|domain| format!("{{node}}.{domain}"));
             let defaults =
                 ["{node}", "{node}.internal", "{address}", "localhost"].map(str::to_owned);
-            let names: BTreeSet<_> = defaults.into_iter().chain(below).collect();
+            let names: BTreeSet<_> = defaults.into_iter().chain(node_domains).collect();
             let pages = json!({"type": "internal", "names": names, "web": true});
-            extra.push((document_path(CERTS, WEB_UI_CERT)?, json_to_edit(pages)?));
+            other_edits.push((document_path(CERTS, WEB_UI_CERT)?, json_to_edit(pages)?));
         }
         let fields = json!({"certificate": certificate, "key": root.key(), "permitted": permitted});
-        self.store_ca(caller, None, fields, extra).await
+        self.store_ca(caller, None, fields, other_edits).await
     }
 }
 
@@ -115,9 +116,12 @@ impl Agent {
         let permitted = (!requested.is_empty()).then(|| {
             // Do not add domains from members' addresses to the CA's name constraints, because a
             // compromised member can advertise any domain.
-            let known = Authority::constraints(&requested, &Default::default());
+            let without_members = Authority::constraints(&requested, &Default::default());
             let mut names = Authority::constraints(&requested, &fleet.roster);
-            names.retain(|name| known.contains(name) || name.contains('/') || !name.contains('.'));
+            names.retain(|name| {
+                let is_single_label = !name.contains('.');
+                without_members.contains(name) || is_subnet(name) || is_single_label
+            });
             names
         });
         let root = generate_root_ca(fleet, permitted.as_deref())?;
@@ -147,9 +151,12 @@ impl Agent {
             return Err(refused_error("a removed node also knows the key of the new root")
                 .hint("create a new root with `peerage ca rotate`"));
         }
-        if !force && let [first, extra @ ..] = lagging_nodes(fleet).as_slice() {
-            let extra =
-                if extra.is_empty() { String::new() } else { format!(" and {} more", extra.len()) };
+        if !force && let [first, others @ ..] = lagging_nodes(fleet).as_slice() {
+            let extra = if others.is_empty() {
+                String::new()
+            } else {
+                format!(" and {} more", others.len())
+            };
             let message =
                 format!("certificates of the old root are still in use on {first}{extra}");
             return Err(ApiError::new(ErrorCode::NeedsForce, message)
@@ -183,8 +190,8 @@ impl Agent {
         let expected = expected.map(Authority::generation);
         edits.insert(0, (path.clone(), json_to_edit(fields)?));
         let stored = self.commit_cert_edits(caller, move |replica, _| {
-            let now = Catalog::default().with_changes(replica, [&path].into_iter());
-            let is_same = now.authority().ok().map(Authority::generation) == expected;
+            let current = Catalog::default().with_changes(replica, [&path].into_iter());
+            let is_same = current.authority().ok().map(Authority::generation) == expected;
             if !is_same {
                 return Err(refused_error("the CA was just changed by someone else"));
             }
@@ -206,6 +213,11 @@ impl Agent {
         secrets.retain(|secret| secret.path.as_str() == AUTHORITY);
         Ok(secrets)
     }
+}
+
+/// Returns whether a name constraint is in CIDR notation.
+fn is_subnet(constraint: &str) -> bool {
+    constraint.contains('/')
 }
 
 fn require_internal_ca(fleet: &Fleet) -> ApiResult<&Authority> {
@@ -232,10 +244,10 @@ fn lagging_nodes(fleet: &Fleet) -> Vec<String> {
     for case in slots.filter_map(|slot| fleet.case(&slot)).filter(|case| !case.spec.disable) {
         let Ok(source @ Source::Internal { .. }) = case.source() else { continue };
         let issued = case.record.issued.as_ref();
-        let is_new = issued
+        let is_up_to_date = issued
             .is_some_and(|issued| issued.source == source || issued.source == Source::Imported);
         for node in case.nodes.iter() {
-            let serves = is_new
+            let serves = is_up_to_date
                 && case.deployment_status(*node).is_some_and(|status| status.fault.is_none());
             if !serves {
                 behind.insert(fleet.roster.name_of(node));

@@ -111,11 +111,11 @@ pub(super) fn build_edit(
     let unset = unset.collect::<ApiResult<_>>()?;
     let mut edit = Edit { set, unset, ..Edit::default() };
     if let (Some(section), Some(document)) = (Section::of(path.as_str()), replica.document(path))
-        && let Some(new) = edit.set.get(TYPE).and_then(|name| section.of_type(name.as_str()?))
+        && let Some(new_type) = edit.set.get(TYPE).and_then(|name| section.of_type(name.as_str()?))
     {
         let foreign = document.fields().map(|(field, ..)| field).filter(|field| {
             section.rule(field.as_str()).is_some()
-                && section.rules(Some(new)).all(|rule| rule.name != field.as_str())
+                && section.rules(Some(new_type)).all(|rule| rule.name != field.as_str())
         });
         edit.unset.extend(foreign.cloned());
     }
@@ -123,6 +123,7 @@ pub(super) fn build_edit(
 }
 
 pub(super) fn not_found_error(root: &str, name: &str) -> ApiError {
+    // The section `acme/accounts/` has the command `acme account`.
     let command = root.trim_end_matches("s/").replace('/', " ");
     ApiError::new(ErrorCode::NotFound, format!("there is no {root}{name:.80}"))
         .hint(format!("`peerage {command} list` shows the valid names"))

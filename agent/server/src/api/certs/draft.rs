@@ -67,11 +67,12 @@ impl Draft {
         let edit = validation::normalize_edit(replica, &path, edit, &fleet.roster);
         let after = validation::fields_after_edit(document, &edit);
         let before = document.map(validation::document_fields).unwrap_or_default();
-        let now = validation::borrow_fields(&after);
-        let mut faults = peerage_settings::new_violations(path.as_str(), &before, &now);
+        let after_fields = validation::borrow_fields(&after);
+        let mut faults = peerage_settings::new_violations(path.as_str(), &before, &after_fields);
+        // The `type` of a certificate may change, although the schema marks it as immutable.
         faults
             .retain(|fault| !matches!(fault.wrong, peerage_settings::ViolationKind::Fixed { .. }));
-        faults.extend(validation::unknown_nodes(&path, &before, &now));
+        faults.extend(validation::unknown_nodes(&path, &before, &after_fields));
         if !faults.is_empty() {
             return Err(validation::validation_error(&path, &faults));
         }
@@ -160,5 +161,8 @@ fn shares_folder(spec: &Spec, other: &Spec, roster: &Roster) -> bool {
 }
 
 fn name_if_only_entry<T>(entries: &BTreeMap<Arc<str>, T>) -> Option<Value> {
-    entries.keys().next().filter(|_| entries.len() == 1).map(|name| Value::from(&**name))
+    if entries.len() != 1 {
+        return None;
+    }
+    entries.keys().next().map(|name| Value::from(&**name))
 }

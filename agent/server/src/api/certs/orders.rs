@@ -112,8 +112,9 @@ impl Serve<OrderCert> for Agent {
             .filter_map(|slot| fleet.case(slot))
             .map(|case| case.renewal_requested_ms());
         let at_ms = earlier.map(|at_ms| at_ms.saturating_add(1)).fold(fleet.now_ms, u64::max);
-        let slot =
-            Slot { name: name.clone(), node: on.and(slots.first()).and_then(|slot| slot.node) };
+        // With `on`, `slots` holds only that node's slot.
+        let node = if on.is_some() { slots.first().and_then(|slot| slot.node) } else { None };
+        let slot = Slot { name: name.clone(), node };
         let edit = slot.edit([if renew { Entry::Renew(at_ms) } else { Entry::Retry(at_ms) }]);
         self.commit_cert_edits(caller, |_, _| Ok(vec![edit])).await?;
         if renew {

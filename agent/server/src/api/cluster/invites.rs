@@ -37,6 +37,9 @@ const OPEN: &str = "open";
 /// Maximum length of the node name pattern, in bytes.
 const PATTERN_BYTES_MAX: usize = 128;
 
+/// The shortest prefix of its ID that can name an invitation.
+const ID_PREFIX_BYTES_MIN: usize = 4;
+
 impl Serve<CreateInvite> for Agent {
     async fn serve(&self, caller: &Caller, request: CreateInvite) -> ApiResult<CreatedInvite> {
         create_invite(&self.node, &self.links.own(), caller, request).await
@@ -51,7 +54,10 @@ async fn create_invite(
 ) -> ApiResult<CreatedInvite> {
     let membership = require_membership(node)?;
     let CreateInvite { ttl, uses, node_name, strict, no_secret } = request;
-    if node_name.as_ref().is_some_and(|p| p.is_empty() || p.len() > PATTERN_BYTES_MAX) {
+    if node_name
+        .as_ref()
+        .is_some_and(|pattern| pattern.is_empty() || pattern.len() > PATTERN_BYTES_MAX)
+    {
         let message = "the node name pattern must have 1 to 128 characters, such as pve-*";
         return Err(bad_request(message).at("node_name"));
     }
@@ -93,9 +99,11 @@ async fn create_invite(
 
     let actor = caller.actor();
     let edit = Roster::invite_edit(&invitation);
-    let written = membership.replica.write(invite_path(&invite), edit, actor, false).await;
+    let wants_receipt = false;
+    let written = membership.replica.write(invite_path(&invite), edit, actor, wants_receipt).await;
     written.map_err(write_error_to_api)?;
 
+    // With `no_secret`, the secret is returned as a separate password and left out of the token.
     let password = no_secret.then(|| secret.password());
     let secret = (!no_secret).then_some(secret);
     let token = JoinInformation { invitation, secret }.to_string();
@@ -136,8 +144,8 @@ fn select_seed_nodes(
         let addresses = best_of(&addresses, SEED_ADDRESSES_MAX);
         Some(Seed { node: id, addresses })
     });
-    let count = if strict { 0 } else { SEEDS_MAX - 1 };
-    std::iter::once(own_seed).chain(others.take(count)).collect()
+    let others_max = if strict { 0 } else { SEEDS_MAX - 1 };
+    std::iter::once(own_seed).chain(others.take(others_max)).collect()
 }
 
 /// Removes seed nodes from the end of an invitation's terms until they fit the size limit. The
@@ -266,8 +274,9 @@ impl Serve<RevokeInvite> for Agent {
 
 /// Finds the one invitation whose ID starts with `id`, which needs at least four characters.
 fn find_invite<'a>(roster: &'a Roster, id: &str) -> ApiResult<&'a InviteRecord> {
-    let found =
-        roster.invites().filter(|record| id.len() >= 4 && record.id.to_string().starts_with(id));
+    let found = roster
+        .invites()
+        .filter(|record| id.len() >= ID_PREFIX_BYTES_MIN && record.id.to_string().starts_with(id));
     let found: Vec<_> = found.collect();
     match found[..] {
         [record] => Ok(record),
@@ -303,8 +312,10 @@ fn inspect_invite(node: &Node, request: &Inspect) -> ApiResult<Inspection> {
     let terms = information.invitation.terms();
     let now_ms = node.now().wall_ms;
     let membership = node.membership();
-    let same_cluster = membership.as_ref().filter(|m| m.datacenter == terms.datacenter);
-    let record = same_cluster.map(|m| m.roster()).and_then(|r| r.invite(&terms.invite).cloned());
+    let same_cluster =
+        membership.as_ref().filter(|membership| membership.datacenter == terms.datacenter);
+    let record =
+        same_cluster.and_then(|membership| membership.roster().invite(&terms.invite).cloned());
     let message = if terms.expires_ms <= now_ms {
         Some(format!("expired {} ago", HumanDuration::ms(now_ms - terms.expires_ms)))
     } else if record.is_some_and(|record| record.revoked) {

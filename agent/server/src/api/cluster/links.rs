@@ -127,7 +127,8 @@ impl Serve<SetLinks> for Agent {
 
 impl Serve<ConfirmLinks> for Agent {
     async fn serve(&self, _: &Caller, _: ConfirmLinks) -> ApiResult<Links> {
-        if !self.links.confirm().await.map_err(links_error)? {
+        let had_trial = self.links.confirm().await.map_err(links_error)?;
+        if !had_trial {
             let message = "no link trial is in progress";
             return Err(ApiError::new(ErrorCode::NotFound, message)
                 .hint("`peerage links` shows the current links; the trial may have expired"));
@@ -164,9 +165,10 @@ impl Serve<ListReach> for Agent {
         let after = request.after.clone().unwrap_or_default();
         let mut members = member_page(&self.node, &after, limit);
         let own_id = self.node.id().to_string();
-        let has_row = matches!(caller, Caller::Forwarded(_))
+        // This node adds its own row if it is on the page, or if another member asks for it.
+        let has_own_row = matches!(caller, Caller::Forwarded(_))
             || members.iter().any(|member| member.id == own_id);
-        if has_row && request.measure {
+        if has_own_row && request.measure {
             let alive = members
                 .iter()
                 .filter(|member| member.state == MemberState::Alive && !member.is_self);
@@ -185,7 +187,7 @@ impl Serve<ListReach> for Agent {
         }
 
         let mut rows = Vec::new();
-        if has_row {
+        if has_own_row {
             let to = members.iter().filter(|member| !member.is_self).map(|member| Reached {
                 id: member.id.clone(),
                 state: member.state.clone(),

@@ -43,26 +43,28 @@ impl Agent {
         let may_edit_jobs = self.visibility_filter(caller).is_allowed(editing_jobs);
 
         // Check and write in one transaction, so that this node cannot assign the name twice.
-        let transaction = membership.replica.transact(actor, false, move |replica, views| {
-            let roster = &views.roster;
-            let member = find_current_member(roster, &request.node)?;
-            let name_owner =
-                roster.holder_of(name.as_str()).filter(|name_owner| name_owner.id != member.id);
-            if let Some(name_owner) = name_owner {
-                let message = format!("the name {name} is taken by {}", name_owner.id.short());
-                return Err(refused_error(message).hint("choose another value"));
-            }
-            // Write nothing if the name is unchanged. Name conflicts are won by the earlier write,
-            // so a rewrite could make the member lose its name.
-            let mut edits = Vec::new();
-            if member.given_name != name.as_str() {
-                edits.push((member_path(&member.id), Roster::rename_edit(&name)));
-                if may_edit_jobs {
-                    edits.extend(retarget_edits(replica, &member.name, name.as_str()));
+        let wants_receipt = false;
+        let transaction =
+            membership.replica.transact(actor, wants_receipt, move |replica, views| {
+                let roster = &views.roster;
+                let member = find_current_member(roster, &request.node)?;
+                let name_owner =
+                    roster.holder_of(name.as_str()).filter(|name_owner| name_owner.id != member.id);
+                if let Some(name_owner) = name_owner {
+                    let message = format!("the name {name} is taken by {}", name_owner.id.short());
+                    return Err(refused_error(message).hint("choose another value"));
                 }
-            }
-            Ok(((member.id, member.name.clone()), edits))
-        });
+                // Write nothing if the name is unchanged. Name conflicts are won by the earlier
+                // write, so a rewrite could make the member lose its name.
+                let mut edits = Vec::new();
+                if member.given_name != name.as_str() {
+                    edits.push((member_path(&member.id), Roster::rename_edit(&name)));
+                    if may_edit_jobs {
+                        edits.extend(retarget_edits(replica, &member.name, name.as_str()));
+                    }
+                }
+                Ok(((member.id, member.name.clone()), edits))
+            });
         let ((id, was), _) = transaction.await.map_err(transaction_error_to_api)?;
         Ok(Renamed { name: membership.roster().name_of(&id), id: id.to_string(), was })
     }
@@ -73,11 +75,12 @@ impl Serve<AcceptMember> for Agent {
         let membership = require_membership(&self.node)?;
         let actor = caller.actor();
         let me = membership.me;
-        let transaction = membership.replica.transact(actor, false, move |_, views| {
+        let wants_receipt = false;
+        let transaction = membership.replica.transact(actor, wants_receipt, move |_, views| {
             let roster = &views.roster;
             let member = find_current_member(roster, &request.node)?;
-            let was = roster.why_unaccepted(member);
-            if was.is_some() && !roster.may_accept(&me) {
+            let why_unaccepted = roster.why_unaccepted(member);
+            if why_unaccepted.is_some() && !roster.may_accept(&me) {
                 let message =
                     "this node has not been accepted itself, so it cannot accept other nodes";
                 return Err(refused_error(message).hint(format!(
@@ -88,10 +91,11 @@ impl Serve<AcceptMember> for Agent {
                 )));
             }
             let mut edits = Vec::new();
-            if was.is_some() {
+            if why_unaccepted.is_some() {
                 edits.push((member_path(&member.id), Roster::accept_edit(member)));
             }
-            Ok((Accepted { name: member.name.clone(), id: member.id.to_string(), was }, edits))
+            let name = member.name.clone();
+            Ok((Accepted { name, id: member.id.to_string(), was: why_unaccepted }, edits))
         });
         Ok(transaction.await.map_err(transaction_error_to_api)?.0)
     }
@@ -105,7 +109,9 @@ impl Serve<RenameDataCenter> for Agent {
     ) -> ApiResult<RenamedDataCenter> {
         let membership = require_membership(&self.node)?;
         let name = datacenter_name(&request.name).map_err(bad_request)?;
-        let transaction = membership.replica.transact(caller.actor(), false, move |_, views| {
+        let actor = caller.actor();
+        let wants_receipt = false;
+        let transaction = membership.replica.transact(actor, wants_receipt, move |_, views| {
             let was = views.roster.datacenter_name.clone();
             let edits =
                 (was != name).then(|| (datacenter_path(), Roster::rename_cluster_edit(&name)));
@@ -185,22 +191,26 @@ async fn write_removal(
 ) -> ApiResult<Removed> {
     let membership = require_membership(node)?;
     let me = membership.me;
-    let mut expected = membership.members.alive();
-    let is_online = expected.remove(&id);
+    let mut online_others = membership.members.alive();
+    let is_online = online_others.remove(&id);
     let at_ms = node.now().wall_ms;
-    let transaction = membership.replica.transact(caller.actor(), true, move |_, views| {
-        // Another caller may have removed the member meanwhile.
-        let roster = &views.roster;
-        let member = find_removable_member(roster, me, &id.to_string(), vote)?;
-        let edits = vec![(member_path(&id), roster.removal(me, at_ms))];
-        Ok::<_, ApiError>((member.name.clone(), edits))
-    });
+    let wants_receipt = true;
+    let transaction =
+        membership.replica.transact(caller.actor(), wants_receipt, move |_, views| {
+            // Another caller may have removed the member meanwhile.
+            let roster = &views.roster;
+            let member = find_removable_member(roster, me, &id.to_string(), vote)?;
+            let edits = vec![(member_path(&id), roster.removal(me, at_ms))];
+            Ok::<_, ApiError>((member.name.clone(), edits))
+        });
     let (name, acknowledged) = transaction.await.map_err(transaction_error_to_api)?;
 
     let deadline = Instant::now() + PROPAGATION_TIMEOUT;
     let notified: BTreeSet<NodeId> = match &acknowledged.receipts {
         Some(receipts) => {
-            receipts.wait_for_confirmations(deadline, |nodes| nodes.is_superset(&expected)).await
+            receipts
+                .wait_for_confirmations(deadline, |nodes| nodes.is_superset(&online_others))
+                .await
         }
         None => BTreeSet::new(),
     };
@@ -260,9 +270,10 @@ fn find_removable_member<'a>(
         return Err(refused_error(message)
             .hint("run `peerage leave` on this node, or remove it from another node"));
     }
-    let is_second =
+    // A removal by one other member alone can still be confirmed after it has taken effect.
+    let confirms_lone_removal =
         vote == RemovalVote::Second && member.removed_alone_by().is_some_and(|by| by != me);
-    if !is_second && let MembershipState::Removed(ending) = &member.standing {
+    if !confirms_lone_removal && let MembershipState::Removed(ending) = &member.standing {
         let message = format!("{} was already removed by {}", member.name, ending.who);
         return Err(refused_error(message));
     }

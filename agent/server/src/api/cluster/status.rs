@@ -215,7 +215,7 @@ impl Serve<CheckJoin> for Agent {
 
         let join_check = node::CheckJoin { token, password, name, replace, addresses };
         let checked = self.node.check_join(&join_check).await;
-        let (failing, seed) = match checked {
+        let (failure, seed) = match checked {
             Ok(seed) => (None, Some(seed)),
             Err(error) => {
                 let NodeError::Join(cause) = &error else { return Err(node_error(error)) };
@@ -229,8 +229,9 @@ impl Serve<CheckJoin> for Agent {
             }
         };
 
+        // The checks before the failed one have passed, and later ones have no result.
         let checks = Check::ALL.map(|check| {
-            let (passes, error) = match &failing {
+            let (passes, error) = match &failure {
                 None => (Some(true), None),
                 Some((failed, _)) if check < *failed => (Some(true), None),
                 Some((failed, error)) if check == *failed => (Some(false), Some(error.clone())),
@@ -239,14 +240,14 @@ impl Serve<CheckJoin> for Agent {
             let (message, hint) = error.map(|error| (error.message, error.hint)).unzip();
             JoinCheck { check: check.as_str().to_owned(), passes, message, hint: hint.flatten() }
         });
-        Ok(JoinChecks { passes: failing.is_none(), seed, checks: checks.into() })
+        Ok(JoinChecks { passes: failure.is_none(), seed, checks: checks.into() })
     }
 }
 
 /// Returns whether Join Information belongs to this cluster.
 fn is_for_cluster(token: &str, datacenter: DataCenterId) -> bool {
     let information = JoinInformation::parse(token);
-    information.is_ok_and(|i| i.invitation.terms().datacenter == datacenter)
+    information.is_ok_and(|information| information.invitation.terms().datacenter == datacenter)
 }
 
 impl Serve<Meet> for Agent {

@@ -27,6 +27,9 @@ const DEFAULT_KEEP: u32 = 14;
 const EVERY_S: std::ops::RangeInclusive<u64> = 60..=366 * 86_400;
 const KEEP_MAX: u32 = 1000;
 
+/// The latest Unix time that is shown, in the year 2527.
+const SHOWN_TIME_MS_MAX: u64 = 1 << 44;
+
 impl Serve<GetBackupSchedule> for Agent {
     async fn serve(
         &self,
@@ -52,7 +55,7 @@ impl Serve<SetBackupSchedule> for Agent {
         let scheduled = self.scheduled_backups(caller).await?;
         let scheduled =
             scheduled.ok_or_else(|| failed_error("the backup schedule has just been removed"))?;
-        // A notice is still about the schedule before.
+        // A member's notice would still be about the previous schedule.
         Ok(ScheduledBackups { problem: None, ..scheduled })
     }
 }
@@ -87,12 +90,13 @@ impl Agent {
             let notice = details.notice(NoticeTopic::Backups)?;
             Some(format!("{}: {}", details.name, notice.message))
         });
-        let schedule = &mut scheduled;
-        schedule.problem = schedule.problem.take().or(reported.filter(|_| schedule.due));
+        if scheduled.problem.is_none() && scheduled.due {
+            scheduled.problem = reported;
+        }
 
-        if !self.visibility_filter(caller).can_read(&format!("storage/{}", schedule.storage)) {
-            let file = schedule.last.iter_mut().map(|backup| &mut backup.file);
-            for text in file.chain([&mut schedule.storage]).chain(&mut schedule.problem) {
+        if !self.visibility_filter(caller).can_read(&format!("storage/{}", scheduled.storage)) {
+            let file = scheduled.last.iter_mut().map(|backup| &mut backup.file);
+            for text in file.chain([&mut scheduled.storage]).chain(&mut scheduled.problem) {
                 HIDDEN.clone_into(text);
             }
         }
@@ -128,7 +132,7 @@ fn describe_schedule(replica: &Replica, roster: &Roster, now_ms: u64) -> Option<
 
 /// Formats a time that another member wrote. A year beyond 9999 cannot be formatted.
 fn replicated_time(ms: u64) -> String {
-    rfc3339(ms.min(1 << 44))
+    rfc3339(ms.min(SHOWN_TIME_MS_MAX))
 }
 
 fn schedule_edits(
@@ -138,7 +142,7 @@ fn schedule_edits(
     now_ms: u64,
 ) -> ApiResult<Edits> {
     let before = BackupSchedule::of(replica);
-    let is_bare = request == SetBackupSchedule::default();
+    let is_empty_request = request == SetBackupSchedule::default();
     let mut schedule = before.clone().unwrap_or(BackupSchedule {
         every_s: DEFAULT_EVERY_S,
         at_s: DEFAULT_AT_S,
@@ -186,10 +190,14 @@ fn schedule_edits(
     })?;
     age::check_passphrase(&passphrase).map_err(bad_request)?;
 
-    // A backup that is due is retried at once, as the notice of its failure promises.
+    // A backup that is due is retried at once, as the notice of its failure promises. A request
+    // without options always asks for a backup.
     let is_unchanged =
         before.as_ref() == Some(&schedule) && old_passphrase.as_ref() == Some(&passphrase);
-    if is_unchanged && !is_bare && !schedule.is_due(LastBackup::of(replica).as_ref(), now_ms) {
+    if is_unchanged
+        && !is_empty_request
+        && !schedule.is_due(LastBackup::of(replica).as_ref(), now_ms)
+    {
         return Ok(Vec::new());
     }
     schedule.set_ms = now_ms;

@@ -68,6 +68,7 @@ impl Agent {
         self.config.as_ref().map_or(Path::new(WEB_LIBRARIES), |config| config.web_libraries())
     }
 
+    /// Prepares the console of `guest`, or the node's own shell for `None`.
     fn prepare_console(
         &self,
         caller: &Caller,
@@ -128,7 +129,7 @@ impl ConsoleSession {
         Ok(())
     }
 
-    /// Runs the console, and returns the last message for the client.
+    /// Runs the console, or forwards it to `other`. Returns the last message for the client.
     async fn run(self, client: DuplexClient, other: Option<OtherNode>) -> Option<Control> {
         match self.open(client, other).await.unwrap_or_else(RelayEnd::Error) {
             RelayEnd::Exit(code) => Some(Control::Exit { code }),
@@ -154,7 +155,7 @@ impl ConsoleSession {
 
         let socket = client.socket.clone();
         let end = self.open_here(client, request).await;
-        if let Some(node) = self.departure()
+        if let Some(node) = self.migrated_to()
             && !matches!(end, Ok(RelayEnd::Client(_)))
         {
             socket.send(Control::Moved { node: node.to_string() }).await;
@@ -163,7 +164,7 @@ impl ConsoleSession {
     }
 
     /// Returns the node to which the guest has just migrated.
-    fn departure(&self) -> Option<NodeId> {
+    fn migrated_to(&self) -> Option<NodeId> {
         let guest = self.guest.as_ref().filter(|guest| guest.engine == Engine::Libvirt)?;
         self.agent.vms.departure(&guest.key.parse().ok()?)
     }
@@ -209,7 +210,7 @@ impl ConsoleSession {
         let (record, target) = match &self.guest {
             Some(guest) => {
                 // A console that follows a fast migration can arrive before this node lists the VM.
-                if guest.engine == Engine::Libvirt && self.departure().is_none() {
+                if guest.engine == Engine::Libvirt && self.migrated_to().is_none() {
                     agent.guests.wait_until_listed(guest).await;
                 }
                 let may_access_host = self.require_host_access().is_ok();
@@ -252,7 +253,8 @@ impl ConsoleSession {
         Ok(end)
     }
 
-    /// Relays until the console ends. Dropping `upstream` hangs up on the guest.
+    /// Relays until the console ends. Dropping `upstream` hangs up on the guest. Only the console's
+    /// own node has a `task_id`, which it tells the client.
     ///
     /// # Errors
     /// The console was cancelled, or the caller may no longer use it.

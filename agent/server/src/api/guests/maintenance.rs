@@ -104,6 +104,7 @@ impl Serve<ResumeNode> for Agent {
         let return_steps = self.guests.plan_returns(&membership, request.migrate).await;
         plan.steps.extend(return_steps.clone());
         let plan = self.authorize_plan(caller, plan)?;
+        // `authorize_plan` has removed the steps that the caller may not see.
         let return_steps =
             Vec::from_iter(return_steps.into_iter().filter(|step| plan.steps.contains(step)));
         if request.dry_run {
@@ -120,6 +121,7 @@ impl Serve<ResumeNode> for Agent {
         };
         let job = drains.start_resume(drain, request.migrate.then(|| self.guests.clone()));
         let mut report = describe_job(job, request.detach.then_some(plan)).await?;
+        // Report the guests that stay away. The plan of a detached request already has them.
         if !request.migrate && !request.detach {
             report.steps.extend(return_steps);
         }

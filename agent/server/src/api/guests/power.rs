@@ -53,7 +53,8 @@ impl Serve<StartPowerTask> for Agent {
         let call = call.map_err(|error| self.suggest_recovery(error, id, request.engine))?;
         let started =
             self.forward_power::<StartPowerTask>(caller, id, call, request, &action).await;
-        if !started.as_ref().is_err_and(|error| error.code == ErrorCode::NotFound) {
+        let is_not_found = started.as_ref().is_err_and(|error| error.code == ErrorCode::NotFound);
+        if !is_not_found {
             self.publish_sent_event(id, &action);
         }
         started
@@ -112,7 +113,9 @@ impl Agent {
         });
         let mut answer = call.request(&request).await;
         for _ in 0..RETRIES {
-            if !answer.as_ref().is_err_and(|error| error.code == ErrorCode::NodeUnreachable) {
+            let is_lost =
+                answer.as_ref().is_err_and(|error| error.code == ErrorCode::NodeUnreachable);
+            if !is_lost {
                 return answer;
             }
             sleep(RETRY_DELAY).await;

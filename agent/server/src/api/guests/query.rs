@@ -118,7 +118,8 @@ impl Agent {
         holders.retain(|host| {
             inventories.get(host).is_some_and(|known| known.inventory.guest(guest).is_some())
         });
-        // The last known list of a node that is down may be from before the migration.
+        // Prefer a current list, which has no age. The last known list of a node that is down may
+        // be from before the migration.
         holders.into_iter().min_by_key(|host| inventories[host].age.is_some()).unwrap_or(node)
     }
 }
@@ -149,18 +150,19 @@ impl Serve<WatchGuests> for Agent {
 impl Serve<WhoHas> for Agent {
     async fn serve(&self, caller: &Caller, WhoHas { what }: WhoHas) -> ApiResult<List<Holder>> {
         let what = what.trim();
+        // `what` is an IP or MAC address, or else a name or an ID.
         let address = match what.trim_matches(['[', ']']).parse::<IpAddr>() {
             Ok(ip) => Some(ip.to_canonical().to_string()),
             Err(_) => mac(what),
         };
         // Replace spaces and commas with a wildcard, because a selector treats them as separators.
         let pattern = what.replace(|c: char| c == ',' || c.is_whitespace(), "?");
-        let name = Target::of_guests(&format!("name:{pattern}"))?;
+        let name_selector = Target::of_guests(&format!("name:{pattern}"))?;
 
         let mut guests = self.visible_guests(caller, &Target::default()).await;
         guests.retain(|guest| match &address {
             Some(address) => guest.addresses.contains(address) || guest.macs.contains(address),
-            None => name.matches(guest) || guest.id == what,
+            None => name_selector.matches(guest) || guest.id == what,
         });
 
         let known = self.guests.known_inventories();
@@ -173,7 +175,7 @@ impl Serve<WhoHas> for Agent {
                 let mut endpoints = member.addresses.iter().chain(&member.seen_at);
                 has_mac || endpoints.any(|endpoint| host_of(endpoint) == Some(address))
             }
-            None => name.matches(member) || member.id == what,
+            None => name_selector.matches(member) || member.id == what,
         });
 
         let nodes =
@@ -220,8 +222,8 @@ impl Agent {
     ) -> Option<()> {
         let mut changes_watcher = self.watch_changes();
         let mut reported = BTreeMap::new();
-        let mut count = 0_u64;
-        steps.send(StreamStep { id: count.to_string(), entry: None }).await.ok()?;
+        let mut step_id = 0_u64;
+        steps.send(StreamStep { id: step_id.to_string(), entry: None }).await.ok()?;
         loop {
             let mut before = std::mem::take(&mut reported);
             let mut changes = Vec::new();
@@ -236,9 +238,12 @@ impl Agent {
             changes.extend(before.into_values().map(|guest| GuestChange { gone: true, guest }));
 
             for change in changes {
-                count += 1;
+                step_id += 1;
                 let entry = StreamEntry::Item(Lazy::from_value(change));
-                steps.send(StreamStep { id: count.to_string(), entry: Some(entry) }).await.ok()?;
+                steps
+                    .send(StreamStep { id: step_id.to_string(), entry: Some(entry) })
+                    .await
+                    .ok()?;
             }
 
             // A timeout only means that it is time to poll.

@@ -236,7 +236,8 @@ impl TreeBuilder<'_> {
             }
             let hosts = self.policy.access.pve_hosts().hosts_of(&node, guest.engine, guest.key());
             // The last known list of a dead node still has the VMs that were recovered elsewhere.
-            if branch.state == MemberState::Down && self.is_listed_now(&hosts[1..], guest) {
+            let other_hosts = &hosts[1..];
+            if branch.state == MemberState::Down && self.is_listed_now(other_hosts, guest) {
                 continue;
             }
 
@@ -265,7 +266,8 @@ impl TreeBuilder<'_> {
         (sees_all || !visible_sources.is_empty()).then_some(branch)
     }
 
-    /// Returns whether the current inventory of one of `hosts` has a manageable guest.
+    /// Returns whether `guest` is manageable, and is in a current inventory (one without an age) of
+    /// one of `hosts`.
     fn is_listed_now(&self, hosts: &[NodeId], guest: &ListedGuest) -> bool {
         let mut known = hosts.iter().filter_map(|host| self.node_guests.get(host));
         guest.is_manageable()
@@ -283,7 +285,8 @@ impl TreeBuilder<'_> {
         let health = status.map_or(Health::Ok, |status| status.health);
         let age_s = status.and_then(|status| self.status_age_seconds(status)).or(branch.age_s);
         let is_unknown = branch.state == MemberState::Down || health == Health::Absent;
-        let load = if branch.age_s.is_some() || is_unknown { Load::default() } else { load };
+        let is_stale = branch.age_s.is_some();
+        let load = if is_stale || is_unknown { Load::default() } else { load };
         Guest {
             node: branch.name.clone(),
             node_id: branch.id.clone(),

@@ -136,10 +136,10 @@ impl Agent {
         let redirect = origin.map(|origin| redirect_url(&origin, &realm.name));
 
         // Users may open this node only under another name, so the provider need not know this one.
-        let refused_redirect = if uses_node_url { Level::Warning } else { Level::Failed };
+        let refused_redirect_level = if uses_node_url { Level::Warning } else { Level::Failed };
         let realms = self.sign_in.realms();
         let mut findings =
-            Box::pin(realms.check(realm, login, redirect.as_deref(), refused_redirect)).await;
+            Box::pin(realms.check(realm, login, redirect.as_deref(), refused_redirect_level)).await;
 
         // A failed sync is in the past, and its cause may just have been fixed.
         for problem in self.known_problems(realm, Level::Warning) {

@@ -78,7 +78,7 @@ impl Agent {
     }
 
     /// Returns what the replica shows to be wrong, without asking the provider.
-    pub(super) fn known_problems(&self, realm: &Realm, failed_sync: Level) -> Vec<Finding> {
+    pub(super) fn known_problems(&self, realm: &Realm, failed_sync_level: Level) -> Vec<Finding> {
         let policy = self.sign_in.rights().policy();
         let name = &realm.name;
         let mut problems = Vec::new();
@@ -97,8 +97,8 @@ impl Agent {
             return problems;
         }
 
+        let test_remedy = format!("run `peerage realm test {name}`");
         // The last sync counts only if it used the realm's current options.
-        let test = format!("run `peerage realm test {name}`");
         let revision = realm.revision();
         let is_late = is_sync_overdue(realm, &status, policy.now_ms);
         if let Some(failure) = status.failure
@@ -111,16 +111,16 @@ impl Agent {
                 format!("the last sync failed on {node}: {why}"),
                 format!("run `peerage realm sync {name}`, which shows what to do"),
             );
-            problems.push(Finding { level: failed_sync, ..finding });
+            problems.push(Finding { level: failed_sync_level, ..finding });
         } else if is_late {
             let message = "the sync with the directory is overdue";
-            problems.push(Finding::warning("sync", message, &test));
+            problems.push(Finding::warning("sync", message, &test_remedy));
         }
         if let Some(success) = status.success
             && success.revision == revision
             && let Some(why) = success.problem
         {
-            problems.push(Finding::warning("groups", why, &test));
+            problems.push(Finding::warning("groups", why, &test_remedy));
         }
 
         if let Some(why) = status.sign_in_problem {

@@ -133,6 +133,7 @@ fn known_subject<'a>(access: &'a Access, realm: &Realm, name: &'a str) -> Option
     if let Some(account) = access.account_of(name)
         && let Some(link) = access.realms().link(&account.id)
         && link.realm == realm.name
+        // The authority is empty if concurrent links disagree.
         && !link.authority.is_empty()
     {
         return Some(link.subject.as_str());
@@ -162,7 +163,7 @@ fn user_realm(account: &Account, access: &Access) -> Option<UserRealm> {
     let id = &account.id;
     let link = realms.link(id)?;
     let state = realms.user_state(id)?;
-    let [sure, _] = realms.mapped_groups(id);
+    let [sure, _maybe] = realms.mapped_groups(id);
     Some(UserRealm {
         name: link.realm.clone(),
         subject: link.subject.clone(),

@@ -43,9 +43,10 @@ struct StorageNode {
 
 impl ConfiguredStorage {
     fn check_holds(&self, files: FileKind) -> Result<(), VmError> {
-        if self.holds(StorageUse::DiskImages)
-            || (matches!(files, FileKind::Images) && self.holds(StorageUse::ContainerImages))
-        {
+        if self.holds(StorageUse::DiskImages) {
+            return Ok(());
+        }
+        if matches!(files, FileKind::Images) && self.holds(StorageUse::ContainerImages) {
             return Ok(());
         }
         self.storage.check_use(match files {

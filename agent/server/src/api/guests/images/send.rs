@@ -56,6 +56,7 @@ impl Agent {
                 // A fast transfer must not delay the failure detector, which shares this thread.
                 yield_now().await;
             }
+            // The whole window is free once everything has been acknowledged.
             take_credit(&credit, UPLOAD_WINDOW_BYTES).await;
             Ok(())
         };
@@ -63,8 +64,9 @@ impl Agent {
             loop {
                 match socket.receive().await {
                     Ok(Message::Control(Control::Ack { bytes })) => {
-                        let room = UPLOAD_WINDOW_BYTES.saturating_sub(credit.available_permits());
-                        credit.add_permits(room.min(bytes as usize));
+                        let unacknowledged_bytes =
+                            UPLOAD_WINDOW_BYTES.saturating_sub(credit.available_permits());
+                        credit.add_permits(unacknowledged_bytes.min(bytes as usize));
                     }
                     Ok(_) => {}
                     Err(error) => return failed_error(error),

@@ -53,7 +53,11 @@ impl Serve<GetBackupCoverage> for Agent {
         for (record, guest) in records {
             vms.extend(visibility.vm_coverage(guest, record, &parsed_jobs, now_ms));
         }
-        vms.sort_by_key(|vm| (!vm.state.is_warning() && vm.problem.is_none(), vm.state));
+        // The VMs that need attention come first.
+        vms.sort_by_key(|vm| {
+            let is_fine = !vm.state.is_warning() && vm.problem.is_none();
+            (is_fine, vm.state)
+        });
         Ok(BackupCoverage { vms, missing: unknown_nodes })
     }
 }
@@ -111,6 +115,7 @@ impl VisibilityFilter {
         let (state, problem) = assess(matching_jobs.iter().copied(), &record, now_ms);
         let problem = problem.or_else(|| describe_gap(&pooled, &record, jobs));
         let last_good_by_storage = record.last;
+        // A time in the future comes from a wrong clock, so any other backup is preferred.
         let newest = last_good_by_storage
             .into_iter()
             .max_by_key(|(_, backup)| (!is_in_future(backup.time_ms, now_ms), backup.time_ms));
