@@ -73,9 +73,10 @@ impl View {
 
     /// Renders a complete HTML document.
     pub(super) fn render_html_document(&self, title: &str, class: &str, body: &Markup) -> Response {
-        let node = self.agent.names().0;
+        let (node, _) = self.agent.names();
         let labels = &self.messages().shell;
         let header_url = self.live_header_url();
+        // A page that is not live as a whole can still update its guest header.
         let revision = (self.is_live() || header_url.is_some()).then_some(&self.revision);
         let source = header_url.as_ref().or(self.refresh_url.get());
         let markup = html! {
@@ -105,7 +106,7 @@ impl View {
     pub(super) fn render_top_bar(&self, guide: Option<&str>) -> Markup {
         let (node, datacenter) = self.agent.names();
         let labels = &self.messages().shell;
-        let is_member = datacenter.is_some() && self.request_context.who.is_ok();
+        let is_signed_in_to_cluster = datacenter.is_some() && self.request_context.who.is_ok();
         let connected_node = html! {
             i.g.alive aria-hidden="true" {}
             span { small { (labels.connected_to) } " " (node) }
@@ -119,7 +120,7 @@ impl View {
                     (render_logo())
                     span { (datacenter.as_deref().unwrap_or("peerage")) }
                 }
-                @if is_member {
+                @if is_signed_in_to_cluster {
                     form.find role="search" action="/find" {
                         input type="search" name="q" placeholder=(labels.find) aria-label=(labels.find);
                         kbd.js-only aria-hidden="true" { "/" }
@@ -145,7 +146,7 @@ impl View {
     /// Renders the banners for impersonation and for nodes in maintenance. Also renders hidden
     /// templates that the script shows when the connection or the session is lost.
     pub(super) fn render_banners(&self) -> Markup {
-        let node = self.agent.names().0;
+        let (node, _) = self.agent.names();
         let labels = &self.messages().shell;
         // The banner for a lost connection offers to continue on another node.
         let mut peers = self.current_members().filter(|member| !member.is_self);
@@ -307,7 +308,8 @@ impl View {
                 }
             }
         };
-        let page = match self.agent.names().1.is_some() && self.request_context.who.is_ok() {
+        let (_, datacenter) = self.agent.names();
+        let page = match datacenter.is_some() && self.request_context.who.is_ok() {
             true => self.page_with_sidebar(labels.not_shown, "troubleshooting", None, &content),
             false => self.render_page(labels.not_shown, Width::Narrow, &content),
         };

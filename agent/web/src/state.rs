@@ -91,6 +91,7 @@ pub(super) fn is_template(guest: &Guest) -> bool {
 /// VM, and it is shown only where it runs.
 pub(super) fn migration_duplicates<'g>(guests: impl Iterator<Item = &'g Guest>) -> Vec<&'g Guest> {
     let mut copies = Vec::from_iter(guests.filter(|guest| guest.engine_state == MIGRATING_STATUS));
+    // Among the copies of a VM, the running one sorts first and is kept.
     copies.sort_by_key(|guest| (&guest.key, guest.state != State::Running));
     let later_copies = copies.windows(2).filter(|pair| pair[0].key == pair[1].key);
     later_copies.map(|pair| pair[1]).collect()

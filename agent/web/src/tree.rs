@@ -26,8 +26,9 @@ const COLLAPSE_THRESHOLD: usize = 24;
 const RUN_MIN: usize = 4;
 
 /// Maximum total number of guests up to which every node in the tree lists its guests.
-/// [`GUESTS_MAX`] limits the guests listed per node.
 const OPEN_MAX: usize = 100;
+
+/// Maximum number of guests listed per node.
 const GUESTS_MAX: usize = 30;
 
 /// Maximum number of storages in the tree.
@@ -133,9 +134,9 @@ impl View {
     }
 
     /// Returns the cached guests for the tree. Never waits for other nodes.
-    fn cached_branches(&self, current: Option<&str>, members: usize) -> Vec<Branch> {
+    fn cached_branches(&self, current: Option<&str>, node_count: usize) -> Vec<Branch> {
         let target = match current {
-            _ if (1..=COLLAPSE_THRESHOLD).contains(&members) => {
+            _ if (1..=COLLAPSE_THRESHOLD).contains(&node_count) => {
                 let names =
                     Vec::from_iter(self.permitted_nodes().iter().map(|node| node.name.as_str()));
                 Some(Target::of_guests(&format!("node:{}", names.join(","))).unwrap_or_default())
@@ -215,18 +216,13 @@ impl Tree<'_> {
         let is_here = self.current == Some(&guest.node_id)
             && shown_guest == Some((guest.engine.as_str(), &url_encoded(&guest.key, false)));
         // The link to another guest keeps the open tab, if that guest has it.
-        let url = match tab {
-            Some(tab)
-                if !is_here
-                    && view
-                        .guest_tabs(guest)
-                        .iter()
-                        .any(|(segment, .., is_shown)| segment == tab && *is_shown) =>
-            {
-                format!("{page}/{tab}")
+        let mut url = page.clone();
+        if !is_here && let Some(tab) = tab {
+            let tabs = view.guest_tabs(guest);
+            if tabs.iter().any(|(segment, .., is_shown)| segment == tab && *is_shown) {
+                url = format!("{page}/{tab}");
             }
-            _ => page.clone(),
-        };
+        }
         html! {
             li data-key=(page) {
                 a href=(url) data-menu={ (page) "/menu" } aria-current=[is_here.then_some("true")] {

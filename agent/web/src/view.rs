@@ -226,7 +226,8 @@ impl View {
 
     /// Checks whether a write would be accepted, without making it.
     pub(super) async fn validate_write(&self, request: SetFields) -> ApiResult<()> {
-        self.agent.validate_write(&*self.authorized_caller(false)?, request).await
+        let read_only = false;
+        self.agent.validate_write(&*self.authorized_caller(read_only)?, request).await
     }
 
     /// Returns the caller of an operation. A form cannot write during impersonation.
@@ -300,7 +301,8 @@ impl View {
         Ok(list.into_iter().map(Lazy::make).filter(move |item| filter.is_visible(item)))
     }
 
-    /// Returns why the user is denied `requirement`, or `None` if it is allowed.
+    /// Returns why the user is denied `requirement`, or `None` if it is allowed or nobody is
+    /// signed in.
     pub(super) fn denial_reason(&self, requirement: Requirement<'_>) -> Option<String> {
         let policy = self.agent.sign_in().rights().policy();
         let caller = self.caller()?;
@@ -383,7 +385,7 @@ impl View {
 
     /// Returns the value of a parameter in the page's query string.
     pub(super) fn query_value(&self, name: &str) -> Option<String> {
-        self.query_pairs().into_iter().find(|pair| pair.0 == name).map(|pair| pair.1)
+        self.query_pairs().into_iter().find(|(key, _)| key == name).map(|(_, value)| value)
     }
 
     /// Returns the page's URL without the parameters in `removed`, and with `added` if it is given.
@@ -419,7 +421,8 @@ impl View {
 
     /// Returns the cluster name, or an empty string on a standalone node.
     pub(super) fn cluster_name(&self) -> String {
-        self.agent.names().1.unwrap_or_default()
+        let (_, datacenter) = self.agent.names();
+        datacenter.unwrap_or_default()
     }
 }
 

@@ -34,9 +34,10 @@ pub(super) fn routes() -> Router<Agent> {
 async fn show_cluster_updates(view: View) -> Response {
     let (nodes, latest) =
         tokio::join!(view.visible_items(ListUpdates::default()), view.call(GetRollout {}));
+    let is_panel_live = false;
     let content = html! {
         div.stack {
-            @if let Ok(Some(latest)) = &latest { (page::render_panel(&view, latest, false)) }
+            @if let Ok(Some(latest)) = &latest { (page::render_panel(&view, latest, is_panel_live)) }
             (render_nodes(&view, &nodes))
         }
     };
@@ -102,9 +103,12 @@ fn render_nodes(view: &View, nodes: &[NodeUpdates]) -> Markup {
         labels.rollouts,
     ];
     // What holds for all nodes, such as a missing helper, is said once.
-    let first = nodes.first().and_then(|node| node.message.as_ref()).filter(|_| nodes.len() > 1);
-    let common =
-        first.filter(|first| nodes.iter().all(|node| node.message.as_ref() == Some(*first)));
+    let common = match nodes {
+        [first, _, ..] if nodes.iter().all(|node| node.message == first.message) => {
+            first.message.as_ref()
+        }
+        _ => None,
+    };
     html! {
         @if let Some(message) = common {
             div.notice #all-nodes { i.g.info aria-hidden="true" {} p { b { (labels.on_each_node) } (view.messages().forms.space) (view.render_message(message)) } }

@@ -21,6 +21,7 @@ pub(super) const PATH: &str = "/updates/new";
 #[serde(default)]
 pub(super) struct RolloutForm {
     command: String,
+    /// Selects the nodes.
     on: String,
     drain: bool,
     migrate: bool,
@@ -96,7 +97,7 @@ fn render_review(view: &View, form: &RolloutForm, plan: &RolloutStatus) -> Respo
         form.panel #plan method="post" action=(PATH) {
             header.ruled {
                 h2 { (command_label(view, &plan.command)) }
-                @for (name, _, label) in options.iter().filter(|option| option.1) { span.tag { (label) } input type="hidden" name=(name) value="true"; }
+                @for (name, _, label) in options.iter().filter(|(_, is_on, _)| *is_on) { span.tag { (label) } input type="hidden" name=(name) value="true"; }
             }
             input type="hidden" name="command" value=(form.command);
             input type="hidden" name="on" value=(form.on);

@@ -86,22 +86,23 @@ async fn render_page(
         plan => (plan, None),
     };
     let labels = &view.messages().updates;
-    let (submitted, error) = refused.unzip();
-    let (title, means) = match action {
+    let (submitted, submit_error) = refused.unzip();
+    let (title, explanation) = match action {
         PowerAction::Reboot => ((labels.reboot_named)(&member.name), labels.reboot_means),
         PowerAction::Shutdown => ((labels.shut_down_named)(&member.name), labels.shutdown_means),
     };
     let content = html! {
         header.head { h1 { (title) } }
         div.stack {
-            @if let Some(error) = error.or(plan.as_ref().err()).or(obstacle.as_ref()) { (view.render_error(error)) }
+            @if let Some(error) = submit_error.or(plan.as_ref().err()).or(obstacle.as_ref()) { (view.render_error(error)) }
             @if let Ok(plan) = &plan {
                 @let notes = Vec::from_iter(plan.steps.iter().map(|step| &step.message).filter(|message| !message.is_empty()));
+                @let should_drain = submitted.map_or(!notes.is_empty(), |form| form.drain);
                 form.panel #plan method="post" action=(view.current_url) {
                     div.body {
-                        p { (means) }
+                        p { (explanation) }
                         @for note in &notes { p { b.say { (view.render_message(note)) } } }
-                        (render_checkbox("drain", labels.drain_first, labels.drain_help, submitted.map_or(!notes.is_empty(), |form| form.drain)))
+                        (render_checkbox("drain", labels.drain_first, labels.drain_help, should_drain))
                         (render_checkbox("migrate", view.messages().migration.evacuate, view.messages().migration.evacuate_help, submitted.is_some_and(|form| form.migrate)))
                         @if obstacle.is_some() { (render_checkbox("force", labels.force, labels.force_help, false)) }
                     }
@@ -115,5 +116,5 @@ async fn render_page(
     };
     let response =
         view.page_with_sidebar(&title, Page::Updates.guide_topic(), Some(&member.id), &content);
-    with_error_status(error, response)
+    with_error_status(submit_error, response)
 }

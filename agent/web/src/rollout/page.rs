@@ -15,7 +15,7 @@ use crate::menu::Page;
 use crate::page::with_error_status;
 use crate::view::View;
 
-/// The page that follows a rollout. Updates itself does not, since it asks every node.
+/// The page that follows a rollout. The Updates page does not, since it asks every node.
 pub(super) const PATH: &str = "/updates/rollout";
 
 #[derive(Deserialize)]
@@ -100,7 +100,8 @@ pub(crate) async fn render_unfinished_rollout(view: &View) -> Markup {
     let latest = view.call(GetRollout {}).await.ok().flatten();
     let unfinished = latest
         .filter(|rollout| !matches!(rollout.state, RolloutState::Done | RolloutState::Cancelled));
-    html! { @if let Some(status) = unfinished { (render_panel(view, &status, false)) } }
+    let is_live = false;
+    html! { @if let Some(status) = unfinished { (render_panel(view, &status, is_live)) } }
 }
 
 pub(super) fn render_panel(view: &View, status: &RolloutStatus, is_live: bool) -> Markup {
@@ -122,7 +123,9 @@ pub(super) fn render_panel(view: &View, status: &RolloutStatus, is_live: bool) -
         RolloutState::Failed => vec![("continue", labels.retry), ("skip", labels.skip), cancel],
         _ => Vec::new(),
     };
-    actions.retain(|_| view.is_allowed(PauseRollout {}.requirement()));
+    if !view.is_allowed(PauseRollout {}.requirement()) {
+        actions.clear();
+    }
     let done = status.steps.iter().filter(|step| step.phase == StepPhase::Done).count();
     html! {
         section.panel #rollout data-live[is_live && status.state == RolloutState::Running] {

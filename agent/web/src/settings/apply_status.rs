@@ -24,6 +24,7 @@ pub(crate) async fn show_apply_status(view: View, Path(path): Path<String>) -> R
 /// shows the result on the apply-status page.
 pub(crate) async fn send_test_message(view: View, Path(path): Path<String>) -> Response {
     let tested = view.call(TestTarget { path: path.clone() }).await;
+    // The Test button of a list adds `from`, and returns to that list on success.
     if let (Ok(tested), Some(_)) = (&tested, view.query_value("from")) {
         let node = url_encoded(&tested.node, false);
         return Redirect::to(&format!("{}?tested={node}", home_url(&view, &path))).into_response();
@@ -39,7 +40,7 @@ async fn render_apply_status_page(
     let statuses = try_page!(view, view.call(ListApplyStatus { path: path.clone() }).await).all();
     let labels = &view.messages().settings;
     let title = (labels.effects_of)(&path);
-    let latest = statuses.iter().filter_map(|status| status.stamp.as_ref()).max();
+    let latest_stamp = statuses.iter().filter_map(|status| status.stamp.as_ref()).max();
     let can_test = can_test_target(&view, &path).await;
     let content = html! {
         (render_document_breadcrumbs(&view, &path))
@@ -70,7 +71,7 @@ async fn render_apply_status_page(
                         @for status in &statuses {
                             tr data-key=(status.id) {
                                 td.lead-c data-th=(labels.node) { b { (status.name) } }
-                                td data-th=(labels.held_there) { (render_sync_badge(&view, status, latest)) }
+                                td data-th=(labels.held_there) { (render_sync_badge(&view, status, latest_stamp)) }
                                 td data-th=(labels.programs_get) {
                                     @for usage in &status.uses { (render_consumer_status(&view, status, usage)) }
                                     @if status.answered && status.uses.is_empty() {
@@ -98,11 +99,15 @@ async fn can_test_target(view: &View, path: &str) -> bool {
 }
 
 /// Renders whether a node has the newest version of the document.
-fn render_sync_badge(view: &View, status: &NodeApplyStatus, latest: Option<&String>) -> Markup {
+fn render_sync_badge(
+    view: &View,
+    status: &NodeApplyStatus,
+    latest_stamp: Option<&String>,
+) -> Markup {
     let labels = &view.messages().settings;
     html! {
         @if !status.answered { span.s.stale { (labels.no_answer) } }
-        @else if status.stamp.as_ref() == latest { span.s.pass { (labels.latest_state) } }
+        @else if status.stamp.as_ref() == latest_stamp { span.s.pass { (labels.latest_state) } }
         @else { span.s.behind { (labels.older_state) } }
     }
 }

@@ -83,9 +83,9 @@ async fn find_own_change(
     }
     let undo = match changes.next() {
         Some(before) if !before.removed => Some(Undo::Revert(before.stamp)),
-        // No earlier state is stored. If this change did not create the document, offer no undo. If
-        // it did, undo by removing the document, but only if no field came from another change.
+        // The document existed before this change, but no earlier state is stored.
         None if !change.new => None,
+        // The change created the document. Remove it, unless a field came from another change.
         _ => {
             let document = fetch_document(view, path).await.ok()?;
             let has_only_own_fields = document.is_some_and(|document| {
@@ -103,7 +103,7 @@ pub(crate) async fn render_write_confirmation(view: &View, path: &str) -> Option
     let (change, undo) = find_own_change(view, path, stamp).await?;
     let labels = &view.messages().settings;
     let impact = render_impact_of_change(view, path, &change).await;
-    // The panel of the trial says more.
+    // A list shows the notice of the trial, which replaces this confirmation.
     if change.tried_until.is_some() && Page::listing(path).is_some() {
         return Some(impact);
     }

@@ -17,8 +17,10 @@ use crate::view::View;
 use crate::widgets::input::bad_request;
 use crate::widgets::value::{format_inline, format_value, truncate};
 
-/// Maximum number of conflicts shown. `VALUE_CHARS_MAX` limits the characters of a value.
+/// Maximum number of conflicts shown.
 const SHOWN_MAX: usize = 50;
+
+/// Maximum number of characters shown of a value.
 const VALUE_CHARS_MAX: usize = 2000;
 
 /// The value of the form's `take` field that means "use the typed value" instead of one of the

@@ -79,6 +79,7 @@ impl Row {
 }
 
 /// Parses a submitted form into its rows and the names of its other inputs, such as the button.
+/// A row is a `field` input, followed by `was` unless the field is new, and by `value`.
 fn parse_rows(fields: Vec<(String, String)>) -> (Vec<Row>, BTreeSet<String>) {
     let mut rows = Vec::<Row>::new();
     let mut others = BTreeSet::new();
@@ -140,10 +141,11 @@ pub(crate) async fn preview_or_save_document(
         return form.render(None, &notice).await;
     }
 
-    let is_overtaken =
+    // The preview's buttons are `again` (go back), `seen` (save) and `try` (save on trial).
+    let was_edited_concurrently =
         rows.iter().any(|row| row.is_changed() && form.stored_text(row) != row.original_value());
     let is_confirmed = buttons.contains("seen") || buttons.contains("try");
-    if !is_confirmed || is_overtaken {
+    if !is_confirmed || was_edited_concurrently {
         return form.render_preview(None).await;
     }
 

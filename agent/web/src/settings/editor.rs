@@ -36,11 +36,13 @@ fn find_section(name: &str) -> Result<&'static Section, ApiError> {
 pub(crate) async fn show_document(view: View, Path(path): Path<String>) -> Response {
     let document = try_page!(view, fetch_document(&view, &path).await);
     let wants_form = view.query_value("raw").is_none() && view.can_modify_setting(&path);
-    let Some(section) = form_section(&path, document.as_ref()).filter(|_| wants_form) else {
-        return document::render_stored_document(&view, &path, document.as_ref()).await;
+    let section = match form_section(&path, document.as_ref()) {
+        Some(section) if wants_form => section,
+        _ => return document::render_stored_document(&view, &path, document.as_ref()).await,
     };
     let id = section.id_in(&path).unwrap_or_default();
     let Some(document) = document else {
+        // After a removal, show its confirmation instead of the form for a new document.
         if view.query_value("saved").is_some() {
             return document::render_stored_document(&view, &path, None).await;
         }
@@ -55,6 +57,7 @@ pub(crate) async fn show_document(view: View, Path(path): Path<String>) -> Respo
 /// Returns the section of a document, if the section's form can show that document.
 fn form_section(path: &str, document: Option<&StampedDocument>) -> Option<&'static Section> {
     let section = Section::of(path)?;
+    // The path must have an ID exactly if the section's documents have one.
     if section.id.is_some() != section.id_in(path).is_some() {
         return None;
     }
@@ -85,12 +88,13 @@ async fn render_new_form(
     section: &'static Section,
     query: &[(String, String)],
 ) -> Response {
-    let type_name = query.iter().find(|pair| pair.0 == TYPE).map(|pair| pair.1.as_str());
+    let type_name = query.iter().find(|(name, _)| name == TYPE).map(|(_, value)| value.as_str());
     let content_type = if type_name == Some("pbs") { "backup" } else { "images" };
-    let content = ("content".to_owned(), content_type.to_owned());
+    let default_content = ("content".to_owned(), content_type.to_owned());
     // A matcher without conditions would send every sign-in and every write.
-    let severities = ("match-severity".to_owned(), "warning,error".to_owned());
-    let draft = Draft::blank(section, type_name, &[query, &[content, severities]].concat());
+    let default_severities = ("match-severity".to_owned(), "warning,error".to_owned());
+    let draft =
+        Draft::blank(section, type_name, &[query, &[default_content, default_severities]].concat());
     let mut page = form_page(view, &draft, None).await;
     // A VNet usually follows its zone, which may still await confirmation.
     if section.name == "network" {
@@ -153,11 +157,14 @@ pub(crate) async fn review_or_save(
     };
     match outcome {
         Ok(Some(written)) => redirect_after_write(&view, &draft.path(), &written),
+        // The write was only validated.
         Ok(None) => {
             let refusals = render_refusals(&view, &draft, &changes, &current).await;
             let fields = changes.applied_to(&current);
             let impact = render_impact(&view, ListImpact::of_write(&draft.path(), fields)).await;
-            let review = render_review(&view, &page.action, &mut draft, &changes, &current, true);
+            let offers_trial = true;
+            let review =
+                render_review(&view, &page.action, &mut draft, &changes, &current, offers_trial);
             page.render_around(
                 &view,
                 &draft,

@@ -191,9 +191,10 @@ async fn show_settings_list(view: View, Query(query): Query<SettingsListQuery>) 
     let contested: BTreeSet<_> = view.list_conflicts().await.map(|(path, _)| path).collect();
     let sees_all = view.is_allowed(Privilege::SettingsAudit.on(Resource::Path("/settings")));
     let may_add = view.is_allowed(Privilege::SettingsModify.on(Resource::Anywhere));
+    let sees_any = sees_all || total > 0;
     let buttons = html! {
         a.btn href=(Page::Conflicts.path()) { (view.messages().shell.conflicts) @if !contested.is_empty() { span.n.rift { (contested.len()) } } }
-        @if (sees_all || total > 0) && may_add { a.btn.primary href="#path" { (view.messages().forms.add) } }
+        @if sees_any && may_add { a.btn.primary href="#path" { (view.messages().forms.add) } }
     };
     let facts = html! { li { ((labels.documents)(total)) } };
     let content = html! {

@@ -49,12 +49,11 @@ pub(super) fn format_field(path: &str, field: &str, value: &Value) -> String {
 }
 
 fn format_list(value: &Value) -> String {
-    let words = value.as_array().map(|values| {
-        let words = values.iter().map(|value| value.as_str().filter(|text| is_plain(text)));
-        words.collect::<Option<Vec<_>>>()
-    });
-    match words {
-        Some(Some(words)) if !words.is_empty() => words.join(", "),
+    let Some(items) = value.as_array() else { return format_value(value) };
+    let plain_words: Option<Vec<&str>> =
+        items.iter().map(|item| item.as_str().filter(|text| is_plain(text))).collect();
+    match plain_words {
+        Some(words) if !words.is_empty() => words.join(", "),
         _ => format_value(value),
     }
 }

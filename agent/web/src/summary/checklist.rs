@@ -270,15 +270,15 @@ fn observe_vm(view: &View, coverage: &BackupCoverage, hosts: &Survey<'_>) -> Ste
     if !coverage.vms.is_empty() {
         return Step::done();
     }
-    let is_possible = hosts.ready.iter().any(|(_, setup)| !setup.storages.is_empty());
+    let can_create = hosts.ready.iter().any(|(_, setup)| !setup.storages.is_empty());
     let step = if !coverage.missing.is_empty() {
         Step::with_text(State::Unknown, &describe_missing_nodes(view, coverage))
-    } else if is_possible {
+    } else if can_create {
         Step::with_text(State::Open, labels.vm_how)
     } else {
         Step::with_text(State::Open, labels.needs_host)
     };
-    if is_possible { Step { button: render_create_button(view, None), ..step } } else { step }
+    if can_create { Step { button: render_create_button(view, None), ..step } } else { step }
 }
 
 fn observe_backup(view: &View, coverage: &BackupCoverage) -> Step {

@@ -34,8 +34,8 @@ impl GuestCounts {
 pub(super) struct ClusterGuests(BTreeMap<String, GuestCounts>);
 
 impl ClusterGuests {
-    /// Takes the counts from the node metadata. That of an offline node expires, and still counts
-    /// the VMs that were recovered elsewhere, so its branch of the tree takes its place.
+    /// Takes the counts from the node metadata. The metadata of an offline node expires, and still
+    /// counts the VMs that were recovered elsewhere, so its stored inventory is counted instead.
     pub(super) async fn count(view: &View) -> Self {
         let mut counts = BTreeMap::new();
         for member in view.current_members() {
@@ -52,12 +52,15 @@ impl ClusterGuests {
 
         let outdated = view.current_members().filter(|member| {
             let has_vms = member.guests.is_some_and(|summary| summary.vms > 0);
-            member.state == MemberState::Down && (has_vms || member.vitals_age_s.is_none())
+            let has_no_metadata = member.vitals_age_s.is_none();
+            let may_be_wrong = has_vms || has_no_metadata;
+            member.state == MemberState::Down && may_be_wrong
         });
         let fetches = outdated.take(FETCHED_MAX).map(|member| {
             let request = GetTree { target: format!("node:{}", member.id), bare: false };
             timeout(FETCH_TIMEOUT, view.visible_items(request))
         });
+        // A fetch that timed out is skipped.
         let branches = join_all(fetches).await.into_iter().flatten().flatten();
         for branch in branches.filter(|branch| branch.known) {
             counts.insert(branch.id, GuestCounts::unknown(branch.guests.len()));

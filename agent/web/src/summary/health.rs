@@ -54,6 +54,7 @@ pub(super) async fn render_health_panel(
         items.push(render_item("conflict", &text, Page::Conflicts.path(), labels.settle));
     }
 
+    // `items` includes the offline nodes, and `certs.count` includes `certs.errors`.
     let errors = offline.len() + certs.errors;
     let warnings = items.len() + certs.count - errors;
     html! {

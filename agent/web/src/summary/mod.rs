@@ -30,7 +30,8 @@ const NODES_MAX: usize = 100;
 
 /// Renders the front page: the start page on a standalone node, otherwise the summary.
 pub(super) async fn show_front_page(view: View) -> Response {
-    if view.agent.names().1.is_none() {
+    let (_, datacenter) = view.agent.names();
+    if datacenter.is_none() {
         return render_start_page(&view, StartPageInput::default(), None).await;
     }
     // Report an error only if the user can see no member at all. Being unable to view this node
@@ -76,8 +77,9 @@ fn fallback_url(view: &View) -> Option<String> {
     let pages = Page::in_menu().filter(|page| view.can_open(*page));
     let page = pages.min_by_key(|page| *page == Page::Permissions)?;
     // The account page shows a realm's new user who they are, and what they may do.
-    let is_new = view.own_realm_type().is_some() && page == Page::Permissions;
-    Some(if is_new { "/account" } else { page.path() }.to_owned())
+    let is_new_user = view.own_realm_type().is_some() && page == Page::Permissions;
+    let url = if is_new_user { "/account" } else { page.path() };
+    Some(url.to_owned())
 }
 
 /// Renders the description of the Data Center, for a user who may read the `options` setting.

@@ -58,12 +58,12 @@ async fn show_guest_tasks(
 ) -> Response {
     let guest = try_page!(view, view.load_guest(GetGuest { node, engine, key }).await).guest;
     let access = view.agent.sign_in().rights().policy().access;
-    let hosts = guest
+    let host_count = guest
         .node_id
         .parse()
         .map(|node| access.pve_hosts().hosts_of(&node, engine, &guest.key).len());
     // A VM that has migrated has tasks on its former nodes too.
-    let has_migrated = guest.is_manageable() && hosts.is_ok_and(|count| count > 1);
+    let has_migrated = guest.is_manageable() && host_count.is_ok_and(|count| count > 1);
     let node = if has_migrated { None } else { Some(guest.node_id.as_str()) };
     let subject = format!("guest/{engine}/{}", guest.key);
     view.render_guest_layout(&guest, &render_task_list(&view, node, Some(subject)).await)
@@ -94,8 +94,9 @@ async fn render_task_list(view: &View, node: Option<&str>, subject: Option<Strin
         Ok(task) => (task, None),
         Err(error) => (None, Some(error)),
     };
-    let is_cheap = node.is_some() || view.current_members().count() <= BAR_NODES_MAX;
-    let is_live = opened.iter().any(is_running) || is_cheap && page.tasks.iter().any(is_running);
+    let is_cheap_to_refresh = node.is_some() || view.current_members().count() <= BAR_NODES_MAX;
+    let follows_list = is_cheap_to_refresh && page.tasks.iter().any(is_running);
+    let is_live = opened.as_ref().is_some_and(is_running) || follows_list;
     // A task that a link opens is shown even if newer ones have pushed it off the page.
     let unlisted = opened
         .iter()
@@ -176,7 +177,7 @@ fn render_select(
     let chosen = view.query_value(name);
     html! {
         select name=(name) aria-label=(label) {
-            option value="" selected[options.iter().all(|option| chosen.as_deref() != Some(option.0))] { (any) }
+            option value="" selected[options.iter().all(|(value, _)| chosen.as_deref() != Some(*value))] { (any) }
             @for (value, label) in options { option value=(value) selected[chosen.as_deref() == Some(value)] { (label) } }
         }
     }
@@ -236,6 +237,7 @@ async fn show_bar_contents(view: View) -> Response {
     let latest = ListTasks { limit: NonZeroU32::new(BAR_TASKS), ..ListTasks::default() };
     let (page, running) = tokio::join!(view.call(latest), running_tasks(&view));
     let page = try_page!(view, page);
+    // Add the running tasks that are beyond the page. `next` is its cursor for older tasks.
     let mut older = running.unwrap_or_default();
     older.retain(|task| page.next.as_ref().is_some_and(|last| task.record.id < *last));
     let markup = html! {

@@ -47,7 +47,9 @@ impl View {
         let Ok(node) = guest.node_id.parse() else { return Markup::default() };
         let access = self.agent.sign_in().rights().policy().access;
         let pools = access.pools_of(node, guest.engine, &guest.key);
+        // `sure` is the pool on which all concurrent writes agree.
         let Some(id) = pools.sure.map(|id| id.to_string()) else { return Markup::default() };
+        // Only the names of the pools are needed, so no guests are passed.
         let visible = self.agent.pools_of_tree(caller, &[]);
         html! {
             @if let Some(pool) = visible.iter().find(|pool| pool.id == id) {
@@ -60,6 +62,7 @@ impl View {
     fn render_pool_branch(&self, pool: &Pool) -> Markup {
         let url = pool_url(&pool.id);
         let is_open = self.current_path() == url;
+        // A guest has no name if no node lists it.
         let listed: Vec<_> = pool.guests.iter().filter(|guest| guest.name.is_some()).collect();
         html! {
             li data-key=(url) {

@@ -62,14 +62,17 @@ impl Need {
         }
     }
 
+    /// Returns whether a host meets this need. For migration and backups, containers are enough.
     fn is_met_by(self, setup: &VmSetup) -> bool {
         let for_containers = match self {
             Self::Migration => Some(["containers", "migration"]),
             Self::Backups => Some(["containers", "backups"]),
             _ => None,
         };
-        for_containers.is_some_and(|needed| allows_all(setup, &needed))
-            || (setup.problem.is_none() && allows_all(setup, self.capabilities()))
+        if for_containers.is_some_and(|needed| allows_all(setup, &needed)) {
+            return true;
+        }
+        setup.problem.is_none() && allows_all(setup, self.capabilities())
     }
 
     /// Returns the sentence that says that these nodes lack it.

@@ -46,6 +46,7 @@ impl SortKey {
             if digits > 0 {
                 key += &"0".repeat(DIGITS.saturating_sub(digits));
             }
+            // Take the whole run of digits, or else one character.
             let (head, tail) = rest.split_at(digits.max(first.len_utf8()));
             key.extend(head.chars().flat_map(char::to_lowercase));
             rest = tail;
@@ -56,6 +57,7 @@ impl SortKey {
     /// Returns the key of a number that is not negative. A missing one comes first.
     pub(crate) fn number(number: Option<f64>) -> Self {
         let Some(number) = number else { return Self::default() };
+        // The width includes the point and the four decimals.
         Self(format!("{number:0width$.4}", width = DIGITS + 5))
     }
 }

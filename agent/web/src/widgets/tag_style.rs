@@ -10,6 +10,9 @@ use crate::view::View;
 /// The luma (ITU-R BT.601, 0 to 255) above which black text is more legible than white.
 const LIGHT_LUMA_MIN: u32 = 140;
 
+const BLACK: u32 = 0;
+const WHITE: u32 = 0xff_ffff;
+
 /// Renders tags beside a name in a list.
 pub(crate) fn render_tags(view: &View, tags: &[String]) -> Markup {
     let style = TagStyle::of(view);
@@ -43,18 +46,23 @@ impl<'v> TagStyle<'v> {
     fn colors(&self, tag: &str) -> Option<(String, String)> {
         let map = self.0["color-map"].as_object()?;
         let key = self.comparison_key(tag);
-        let similar = || Some(map.iter().find(|(name, _)| self.comparison_key(name) == key)?.1);
-        let mut colors = map.get(tag).or_else(similar)?.as_str()?.split(':');
-        let mut next = || u32::from_str_radix(colors.next()?, 16).ok();
-        let background = next()?;
+        let mut similar = map.iter().filter(|(name, _)| self.comparison_key(name) == key);
+        let entry = map.get(tag).or_else(|| similar.next().map(|(_, entry)| entry))?;
+
+        // An entry is `BACKGROUND` or `BACKGROUND:TEXT`, in hexadecimal.
+        let mut colors = entry.as_str()?.split(':').map(|hex| u32::from_str_radix(hex, 16).ok());
+        let background = colors.next().flatten()?;
         let [_, red, green, blue] = background.to_be_bytes().map(u32::from);
         let is_light = (299 * red + 587 * green + 114 * blue) / 1000 >= LIGHT_LUMA_MIN;
-        let text = next().unwrap_or(if is_light { 0 } else { 0xff_ffff });
+        let text = colors.next().flatten().unwrap_or(if is_light { BLACK } else { WHITE });
         Some((format!("#{background:06x}"), format!("#{text:06x}")))
     }
 
     fn render(&self, tags: &[String], shape: &str) -> Markup {
-        let mut tags = Vec::from_iter(tags.iter().filter(|_| shape != "none"));
+        if shape == "none" {
+            return Markup::default();
+        }
+        let mut tags = Vec::from_iter(tags);
         if self.0["ordering"] != "config" {
             tags.sort_by_cached_key(|tag| self.comparison_key(tag));
         }
@@ -66,7 +74,7 @@ impl<'v> TagStyle<'v> {
             ("dense", colors) => html! {
                 svg.tag-bar role="img" aria-label=(tag) {
                     title { (tag) }
-                    rect width="100%" height="100%" fill=(colors.as_ref().map_or("currentColor", |colors| &colors.0)) {}
+                    rect width="100%" height="100%" fill=(colors.as_ref().map_or("currentColor", |(background, _)| background)) {}
                 }
             },
             (_, None) => html! { span.tag { (tag) } },

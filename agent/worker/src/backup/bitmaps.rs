@@ -93,6 +93,7 @@ impl<'a> DiskBitmaps<'a> {
         // the checks instead, so that the user learns why it is unsuitable.
         let tracked =
             catalog.of_cluster(cluster).find(|(_, backup)| self.valid_bitmap(backup).is_some());
+        // Backups dated before the new one are preferred.
         let newest = catalog.of_cluster(cluster).max_by_key(|(name, _)| (*name < new, *name));
         let Some((name, candidate)) = tracked.or(newest) else {
             fail!(Refused, "the storage has no earlier one");

@@ -131,6 +131,7 @@ impl NbdClient {
     pub(super) fn open(stream: UnixStream, export: &str, bitmap: Option<&str>) -> io::Result<Self> {
         let mut client = Self { stream, size: 0, contexts: ContextIds::default() };
         let greeting = client.receive(GREETING_BYTES)?;
+        // The greeting is `NBDMAGIC`, the option magic, and two bytes of flags.
         require(greeting[8..16] == *OPTION_MAGIC)?;
         client.stream.write_all(&FIXED_NEWSTYLE.to_be_bytes())?;
 
@@ -196,10 +197,10 @@ impl NbdClient {
     fn receive_status(&mut self, length: usize) -> io::Result<BlockStatus> {
         let mut has_data: Vec<bool> = Vec::new();
         let mut is_dirty: Vec<bool> = Vec::new();
-        for replies in 0.. {
+        for chunk_index in 0.. {
             let chunk = self.next_chunk()?;
             let payload = self.receive(chunk.length)?;
-            require(replies < REPLIES_MAX && chunk.cookie == STATUS_COOKIE)?;
+            require(chunk_index < REPLIES_MAX && chunk.cookie == STATUS_COOKIE)?;
             require(
                 chunk.kind == CHUNK_STATUS || (chunk.kind == CHUNK_NONE && payload.is_empty()),
             )?;
@@ -286,6 +287,7 @@ impl NbdClient {
         let mut replies = Vec::new();
         while replies.len() < REPLIES_MAX {
             let header = self.receive(OPTION_HEADER_BYTES)?;
+            // The first 12 bytes are a magic number and the option that is answered.
             let kind = decode_number(&header[12..16]);
             let length = decode_number(&header[16..20]);
             let payload = self.receive(length)?;
@@ -343,6 +345,7 @@ fn find_context_id(replies: &[Vec<u8>], name: &str) -> io::Result<u64> {
 fn mark_clusters(extents: &[u8], length: usize, is_marked: impl Fn(u64) -> bool) -> Vec<bool> {
     let mut marks = vec![false; length.div_ceil(CLUSTER_BYTES)];
     let mut start = 0_usize;
+    // An extent is a 32-bit length and 32 bits of flags.
     for extent in extents.as_chunks::<8>().0 {
         let extent_length = decode_number(&extent[..4]) as usize;
         let flags = decode_number(&extent[4..]);

@@ -91,19 +91,24 @@ impl Selection {
 
     /// Returns how many lines to read. One more than a page shows whether there are older ones.
     fn lines_needed(&self) -> u32 {
-        (if self.is_following() && self.filter.is_empty() { LINES + 1 } else { LINES_MAX }) as u32
+        let shows_only_tail = self.is_following() && self.filter.is_empty();
+        let count = if shows_only_tail { LINES + 1 } else { LINES_MAX };
+        count as u32
     }
 
     /// Returns the lines of the page, and whether there are older ones.
     fn apply<'l>(&self, lines: &'l [LogLine]) -> (Vec<&'l LogLine>, bool) {
         let mut lines = Vec::from_iter(lines.iter().filter(|line| {
-            line.time_ms.zip(self.until_ms).is_none_or(|(time, until)| time <= until)
-                && (self.filter.is_empty()
-                    || plain_text(line).to_lowercase().contains(&self.filter))
+            let is_too_new =
+                line.time_ms.zip(self.until_ms).is_some_and(|(time, until)| time > until);
+            if is_too_new {
+                return false;
+            }
+            self.filter.is_empty() || plain_text(line).to_lowercase().contains(&self.filter)
         }));
         lines.truncate(lines.len().saturating_sub(self.page.saturating_mul(LINES)));
-        let older = lines.len().saturating_sub(LINES);
-        (lines.split_off(older), older > 0)
+        let older_count = lines.len().saturating_sub(LINES);
+        (lines.split_off(older_count), older_count > 0)
     }
 }
 

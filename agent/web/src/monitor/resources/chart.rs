@@ -56,6 +56,7 @@ struct Scale {
 
 impl Scale {
     fn new(unit: Unit, peak: f64) -> Self {
+        // `base` is the ratio between neighbouring units, and `factor` converts to the first one.
         let (names, base, factor): (&[&str], f64, f64) = match unit {
             Unit::Share => return Self { unit: "%", factor: 100.0, top: 100.0 },
             Unit::Cpus => (&["%"], 1.0, 100.0),
@@ -65,13 +66,15 @@ impl Scale {
             Unit::Traffic => (&["kbit/s", "Mbit/s", "Gbit/s"], 1000.0, 8.0 / 1000.0),
         };
         // Take the largest unit in which the peak is at least 1, and round the peak up from there.
-        let at = (1..names.len()).take_while(|at| peak * factor >= base.powi(*at as i32)).count();
-        let factor = factor / base.powi(at as i32);
-        let peak = (peak * factor).max(1.0);
-        let decade = 10f64.powf(peak.log10().floor());
+        let exponent = (1..names.len())
+            .take_while(|exponent| peak * factor >= base.powi(*exponent as i32))
+            .count();
+        let factor = factor / base.powi(exponent as i32);
+        let scaled_peak = (peak * factor).max(1.0);
+        let decade = 10f64.powf(scaled_peak.log10().floor());
         let tops = [1.0, 2.0, 4.0, 6.0, 8.0].map(|digit| digit * decade);
-        let top = tops.into_iter().find(|top| *top >= peak);
-        Self { unit: names[at], factor, top: top.unwrap_or(10.0 * decade) }
+        let top = tops.into_iter().find(|top| *top >= scaled_peak);
+        Self { unit: names[exponent], factor, top: top.unwrap_or(10.0 * decade) }
     }
 
     fn format(&self, value: Option<f64>) -> String {
@@ -92,7 +95,8 @@ fn format_number(number: f64) -> String {
     }
 }
 
-/// Returns the outline of each run of values, and the area below them.
+/// Returns two SVG paths: the outline of each run of values, and the area below them.
+/// A step is 1 wide, with its value in the middle, and the chart is 100 high.
 fn paths(values: &[Option<f64>], scale: &Scale) -> (String, String) {
     let mut line = String::new();
     let mut area = String::new();
@@ -217,6 +221,7 @@ fn percent(count: usize, points: usize) -> String {
 fn render_axis_time(time_s: u64, range: Range, step_s: u64, is_last: bool) -> Markup {
     let time =
         humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(time_s)).to_string();
+    // The slices index into `YYYY-MM-DDThh:mm:ssZ`.
     let (format, text) = match range {
         // With seconds, the zone fits on the axis only once.
         _ if step_s < Range::Hour.step_s() => {

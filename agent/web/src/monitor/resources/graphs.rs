@@ -14,13 +14,18 @@ use crate::view::View;
 /// Maximum number of storages that get a graph on one page.
 const STORAGES_MAX: usize = 12;
 
+/// How many of the host charts a panel shows. The cluster gets CPU, memory and network.
+const CLUSTER_CHARTS: usize = 3;
+const ALL_CHARTS: usize = usize::MAX;
+
 pub(crate) async fn render_cluster_graphs(view: &View) -> Markup {
     let Ok(history) = view.call(GetClusterHistory { range: selected_range(view) }).await else {
         return Markup::default();
     };
+    // In the first minutes of a cluster, a history with a finer step replaces that of the hour.
     let young = view.agent.young_cluster_history().filter(|_| selected_range(view) == Range::Hour);
     let history = young.unwrap_or(history);
-    let charts = render_host_charts(view, &history, 3);
+    let charts = render_host_charts(view, &history, CLUSTER_CHARTS);
     render_panel_with_step(view, "three", None, history.step_s, &charts)
 }
 
@@ -31,7 +36,7 @@ pub(crate) async fn render_node_graphs(view: &View, node: &str) -> Markup {
     let has_data = history.series.values().flatten().any(Option::is_some);
     let note =
         history.partial.then_some(if has_data { labels.partial } else { labels.unavailable });
-    render_panel(view, "two", note, &render_host_charts(view, &history, usize::MAX))
+    render_panel(view, "two", note, &render_host_charts(view, &history, ALL_CHARTS))
 }
 
 /// Renders the graphs of a guest. The sizes in a VM's `statistics` are drawn as limits.
@@ -52,6 +57,7 @@ pub(crate) async fn render_guest_graphs(
     if let Some(vm) = statistics {
         let sizes = vec![Some(vm.memory_bytes as f64); range.points()];
         history.series.insert("memory_size".to_owned(), sizes);
+        // Convert the number of busy CPUs to a share of the VM's cores.
         for cpus in history.series.get_mut("cpu").into_iter().flatten().flatten() {
             *cpus /= f64::from(vm.cores.max(1));
         }
@@ -134,7 +140,7 @@ fn render_panel(view: &View, columns: &str, note: Option<&str>, charts: &Markup)
     render_panel_with_step(view, columns, note, selected_range(view).step_s(), charts)
 }
 
-/// Renders the panel around charts, with the switch for their range.
+/// Renders the panel around charts, with the switch for their range. `columns` is a CSS class.
 fn render_panel_with_step(
     view: &View,
     columns: &str,

@@ -13,6 +13,9 @@ use crate::view::View;
 use crate::widgets::gauge::{render_bar, render_ring, share};
 use crate::widgets::table::SortKey;
 
+/// A node's panel shows the age of a measurement that is older than this.
+const FRESH_AGE_MAX_S: u64 = 5;
+
 fn figure(usage: &NodeUsage, name: &str) -> Option<f64> {
     usage.figures.get(name).copied()
 }
@@ -44,17 +47,28 @@ impl ClusterUsage {
         let (mut here, elsewhere): (Vec<_>, Vec<_>) =
             view.current_members().partition(|member| is_on_this_host(member));
         here.retain(|member| self.0.contains_key(&member.id));
-        let here = here.into_iter().max_by_key(|member| member.is_self);
-        here.into_iter().chain(elsewhere).filter_map(|member| self.0.get(&member.id)).collect()
+        // One member stands for this host, preferably this node.
+        let representative = here.into_iter().max_by_key(|member| member.is_self);
+        representative
+            .into_iter()
+            .chain(elsewhere)
+            .filter_map(|member| self.0.get(&member.id))
+            .collect()
     }
 
     /// Renders the gauges for CPU, memory and storage.
     pub(crate) fn render_tiles(&self, view: &View) -> Markup {
         let labels = &view.messages().resources;
         let hosts = self.of_distinct_hosts(view);
-        let cpus = hosts.iter().filter_map(|host| figure(host, "cpu").zip(figure(host, "cpus")));
-        let (busy, cpus) =
-            cpus.fold((0.0, 0.0), |sum, (used, cpus)| (sum.0 + used * cpus, sum.1 + cpus));
+        let mut busy = 0.0_f64;
+        let mut cpus = 0.0_f64;
+        for host in &hosts {
+            if let (Some(busy_share), Some(host_cpus)) = (figure(host, "cpu"), figure(host, "cpus"))
+            {
+                busy += busy_share * host_cpus;
+                cpus += host_cpus;
+            }
+        }
         let may_see_storage =
             view.is_allowed(Privilege::SettingsAudit.on(Resource::Setting("storage")));
         let storage = match view.agent.total_storage() {
@@ -167,7 +181,7 @@ pub(crate) fn render_host_panel(view: &View, Host { usage, system, .. }: &Host) 
         (labels.io_wait, figure(usage, "iowait").map(|share| (share, stalled.unwrap_or_default()))),
         (labels.memory, bytes(usage, "memory").map(of_total)),
         (labels.arc, arc),
-        (labels.swap, bytes(usage, "swap").filter(|swap| swap.1 > 0).map(of_total)),
+        (labels.swap, bytes(usage, "swap").filter(|(_, total)| *total > 0).map(of_total)),
         (
             labels.root_disk,
             root_disk(usage).map(|disk| (disk.share(), view.format_share(disk.used, disk.total))),
@@ -189,9 +203,9 @@ pub(crate) fn render_host_panel(view: &View, Host { usage, system, .. }: &Host) 
                 }
             }
             dl.kv {
-                @for (label, value) in system.filter(|row| !row.1.is_empty()) { dt { (label) } dd { (value) } }
+                @for (label, value) in system.filter(|(_, value)| !value.is_empty()) { dt { (label) } dd { (value) } }
                 @if let Some(seconds) = usage.uptime_s.filter(|_| is_online) { dt { (view.messages().nodes.uptime) } dd { (view.format_duration(seconds)) } }
-                @if let Some(age_s) = usage.age_s.filter(|age_s| !is_online || *age_s > 5) {
+                @if let Some(age_s) = usage.age_s.filter(|age_s| !is_online || *age_s > FRESH_AGE_MAX_S) {
                     dt { (labels.measured) } dd { span.s.stale { span { (view.render_age(age_s as f64)) (view.messages().shell.ago) } } }
                 }
             }

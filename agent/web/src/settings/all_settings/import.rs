@@ -40,7 +40,8 @@ pub(crate) async fn preview_or_import(
     if let Some(why) = view.denial_reason(Privilege::SettingsModify.on(Resource::Anywhere)) {
         return view.render_error_page(&ApiError::new(ErrorCode::Forbidden, why));
     }
-    match import(&view, &text, !seen).await {
+    let dry_run = !seen;
+    match import(&view, &text, dry_run).await {
         Ok(applied) if seen => {
             render_result_page(&view, view.messages().all_settings.import, applied.changed)
         }

@@ -70,7 +70,7 @@ async fn show_page(view: View, page: Page) -> Response {
     let loaded = futures_util::future::join_all(loads).await;
     let graphs = render_graphs(&view, &loaded).await;
 
-    let is_single = page.sections().len() == 1;
+    let has_one_section = page.sections().len() == 1;
     let (documents, statuses) = &loaded[0];
     let survey = survey_section(&view, sections[0], documents, statuses).await;
     let offers_first_storage = page == Page::Storage
@@ -89,7 +89,7 @@ async fn show_page(view: View, page: Page) -> Response {
                     } @else if offers_first_storage {
                         (render_first_storage(&view, survey.as_ref()))
                     } @else {
-                        @if !is_single {
+                        @if !has_one_section {
                             header.ruled { h2 { (view.language.pick(section.label())) } small { (view.language.pick(section.help)) } (render_add_button(&view, section, "")) }
                         }
                         (table::render_documents(&view, section, documents, statuses))
@@ -100,19 +100,20 @@ async fn show_page(view: View, page: Page) -> Response {
             (graphs)
         }
     };
-    let facts = html! { @if is_single { li { (view.language.pick(sections[0].help)) } } };
-    let buttons = html! { @if is_single { (render_add_button(&view, sections[0], "")) } };
+    let facts = html! { @if has_one_section { li { (view.language.pick(sections[0].help)) } } };
+    let buttons = html! { @if has_one_section { (render_add_button(&view, sections[0], "")) } };
     view.render_section_page(page, &facts, &buttons, &content)
 }
 
 /// Renders a graph for each document whose usage a node measures, preferably this node.
 async fn render_graphs(view: &View, loaded: &[(Vec<Document>, Statuses)]) -> Markup {
-    let own_name = view.agent.names().0;
+    let (own_name, _) = view.agent.names();
     let mut measured = Vec::new();
     for (documents, statuses) in loaded {
         for Document { path, .. } in documents {
-            measured
-                .extend(statuses.measuring_node(path, &own_name).map(|node| (path.clone(), node)));
+            if let Some(node) = statuses.measuring_node(path, &own_name) {
+                measured.push((path.clone(), node));
+            }
         }
     }
     render_storage_graphs(view, measured).await
@@ -155,8 +156,10 @@ fn render_first_storage(view: &View, survey: Option<&Survey<'_>>) -> Markup {
 
 /// Returns the names of the nodes on which a document that is on trial has failed.
 pub(crate) async fn nodes_failing_trial(view: &View, document: &StampedDocument) -> Vec<String> {
-    let section = Section::of(&document.path).filter(|_| !document.tried.is_empty());
-    let Some(section) = section else { return Vec::new() };
+    if document.tried.is_empty() {
+        return Vec::new();
+    }
+    let Some(section) = Section::of(&document.path) else { return Vec::new() };
     let statuses = Statuses::load(view, section, None).await;
     statuses.failing_nodes(&document.path).map(str::to_owned).collect()
 }

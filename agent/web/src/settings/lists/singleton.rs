@@ -48,23 +48,26 @@ pub(super) fn render_singleton(
     let is_active = document.is_some() || path == "options";
     rules.retain(|rule| {
         let is_essential = section.field_group(None, rule) == FieldGroup::Essential;
-        let is_alert = is_alert_field(rule.name);
-        is_active && (value_of(rule.name).is_some() || (is_essential && !is_alert))
+        let is_shown_unset = is_essential && !is_alert_field(rule.name);
+        let is_shown = value_of(rule.name).is_some() || is_shown_unset;
+        is_active && is_shown
     });
+    // The options have no status: they are in effect as soon as a node has them.
+    let has_status = path != "options";
     html! {
         header.ruled {
             h2 { (view.language.pick(section.label())) }
             small { (view.language.pick(section.help)) }
             div.acts {
                 @if document.is_some() {
-                    @if path != "options" { div { (status::render_status(view, path, statuses.of(path))) } }
+                    @if has_status { div { (status::render_status(view, path, statuses.of(path))) } }
                     (render_row_buttons(view, path))
                 } @else if view.can_modify_setting(path) {
                     a.btn.s-btn href=(document_url(path)) { (if is_active { view.messages().lists.edit } else { labels.add }) }
                 }
             }
         }
-        @if document.is_some() && status::is_open(view, path) && path != "options" { div.body { (status::render_details(view, statuses.of(path))) } }
+        @if document.is_some() && status::is_open(view, path) && has_status { div.body { (status::render_details(view, statuses.of(path))) } }
         @if rules.is_empty() { div.body { p.soft { (labels.not_set) } } } @else {
             table.list.values {
                 tbody {

@@ -137,15 +137,17 @@ pub(super) fn render_status(view: &View, path: &str, nodes: &[NodeStatus]) -> Ma
         return html! { span.s.(class) { (word) } };
     }
     let active = nodes.iter().filter(|status| status.state == DocumentState::Active).count();
-    let like_worst = nodes.iter().filter(|status| status.state == worst.state).count();
+    let worst_count = nodes.iter().filter(|status| status.state == worst.state).count();
     let is_open = is_open(view, path);
+    let toggle_url =
+        view.url_with(&["open", "saved", "undone", "tested"], (!is_open).then_some(("open", path)));
+    let should_poll = worst.state == DocumentState::Pending && nodes.len() <= POLLED_NODES_MAX;
     html! {
-        a.opener href=(view.url_with(&["open", "saved", "undone", "tested"], (!is_open).then_some(("open", path)))) aria-expanded=(is_open)
-            data-again[worst.state == DocumentState::Pending && nodes.len() <= POLLED_NODES_MAX] {
+        a.opener href=(toggle_url) aria-expanded=(is_open) data-again[should_poll] {
             span.s.(class) data-mark { ((labels.active_on)(active, nodes.len())) }
         }
         @if worst.state != DocumentState::Active {
-            span.sub2 { ((labels.state_on)(word, &worst.node, like_worst - 1)) }
+            span.sub2 { ((labels.state_on)(word, &worst.node, worst_count - 1)) }
         } @else if let Some(warned) = nodes.iter().find(|status| status.reason.is_some()) {
             @let more = nodes.iter().filter(|status| status.reason.is_some()).count() - 1;
             span.sub2 { ((labels.state_on)(labels.warning, &warned.node, more)) }

@@ -22,6 +22,9 @@ const ROWS_MAX: usize = 500;
 /// Maximum number of nodes for which the Network page has a column each.
 const NODE_COLUMNS_MAX: usize = 4;
 
+/// Maximum depth of nested networks: zone, VNet and subnet.
+const NESTING_MAX: usize = 3;
+
 /// The types of storage whose contents are the same on all nodes.
 const SHARED_TYPES: [&str; 6] = ["cephfs", "cifs", "iscsi", "nfs", "pbs", "rbd"];
 
@@ -131,7 +134,7 @@ fn ordered_rows<'r>(
     documents: &'r [Document],
     statuses: &'r Statuses,
 ) -> Vec<Row<'r>> {
-    let targets = Vec::from_iter(
+    let matcher_targets = Vec::from_iter(
         documents.iter().filter_map(|document| document.fields.get("target")?.as_array()).flatten(),
     );
     let mut rows = Vec::from_iter(documents.iter().map(|document| {
@@ -140,9 +143,10 @@ fn ordered_rows<'r>(
         let lacks_matcher = section.name == "notify"
             && is_enabled
             && TestTarget::is_target(&document.path, document.fields.get(TYPE))
-            && targets.iter().all(|target| *target != id);
+            && matcher_targets.iter().all(|target| *target != id);
         Row { document, id, nodes: statuses.of(&document.path), depth: 0, lacks_matcher }
     }));
+    // Sorting by the path from the zone down puts each network right after its parent.
     rows.sort_by_cached_key(|row| {
         Vec::from_iter(ancestry(documents, row.id).into_iter().rev().map(SortKey::text))
     });
@@ -171,12 +175,13 @@ fn ancestry<'r>(documents: &'r [Document], id: &'r str) -> Vec<&'r str> {
         fields.get("vnet").or(fields.get("zone"))?.as_str()
     });
     // The length is bounded, because a merge can produce a cycle.
-    ancestors.take(3).collect()
+    ancestors.take(NESTING_MAX).collect()
 }
 
 /// Renders the buttons for what usually follows: a VNet in a zone, a matcher for a target.
 fn render_next_step(view: &View, section: &Section, row: &Row<'_>) -> Markup {
     let labels = &view.messages().lists;
+    // The type to add, its field that refers to this row, and the label of the button.
     let next = match (section.name, row.text(TYPE).unwrap_or_default()) {
         ("network", "simple" | "vlan" | "qinq" | "vxlan" | "evpn") => {
             Some(("vnet", "zone", labels.add_vnet))

@@ -64,10 +64,12 @@ pub(crate) fn describe_value(
             let is_map = rule.is_some_and(|rule| matches!(rule.kind, Kind::Named(_)));
             let entries = entries.iter().map(|(key, value)| {
                 let nested = format!("{name}.{key}");
-                let label = section
-                    .filter(|_| !is_map)
-                    .and_then(|section| section.field_label(None, &nested));
-                let label = label.map_or(key.as_str(), |label| view.language.pick(label));
+                // The user chooses the keys of a map, so they have no labels.
+                let translations = match section {
+                    Some(section) if !is_map => section.field_label(None, &nested),
+                    _ => None,
+                };
+                let label = translations.map_or(key.as_str(), |label| view.language.pick(label));
                 format!("{label}{}{}", labels.colon, describe_value(view, section, &nested, value))
             });
             Vec::from_iter(entries).join(labels.separator)

@@ -112,7 +112,8 @@ impl Draft {
         draft
     }
 
-    /// Reads a submitted form.
+    /// Reads a submitted form. `_type`, `_id` and `_new` identify the document, `_do` is the button
+    /// that was pressed, and `_row` names the list that gets another row.
     pub(crate) fn submitted(
         section: &'static Section,
         pairs: &[(String, String)],

@@ -63,6 +63,7 @@ impl FormErrors {
                 peerage_settings::new_violations(&draft.path(), &borrow_fields(current), &after)
             }
         };
+        // A violation without a place is one of the ID.
         let is_id_wrong = violations.iter().any(|violation| violation.place.is_empty());
         let is_default_path =
             draft.inputs.last("path").is_none_or(str::is_empty) && changes.set.contains_key("path");
@@ -138,6 +139,7 @@ impl FormErrors {
                 return self.add_api_error(draft, FieldProblem::from(violation.clone()).into());
             }
         };
+        // The remedy describes a single item of a list or map.
         let mut item = kind;
         while let Kind::List(each) | Kind::Named(each) = item {
             item = *each;

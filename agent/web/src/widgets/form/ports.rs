@@ -23,6 +23,9 @@ const PORT_FIELDS: [&str; 2] = ["bridge_ports", "slaves"];
 const ASKED_MAX: usize = 16;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The start of an IPv6 link-local address, which does not count as a use of the interface.
+const LINK_LOCAL_PREFIX: &str = "fe80:";
+
 /// How a host uses an interface.
 #[derive(Debug, PartialEq, Eq)]
 enum HostUse<'i> {
@@ -51,6 +54,7 @@ impl FormErrors {
         let mut checks = Vec::new();
         for node in view.permitted_nodes().iter().filter(|node| node.state == MemberState::Alive) {
             let mut ports = Vec::from_iter(texts(changes.value_after(current, field)));
+            // If the document already applies on the node, only the added ports are new to it.
             if applies_on(node, current.get("nodes")) {
                 ports.retain(|port| texts(current.get(field)).all(|old| old != *port));
             }
@@ -103,7 +107,9 @@ fn texts(list: Option<&Value>) -> impl Iterator<Item = &str> {
 fn host_use<'i>(interfaces: &'i [Interface], name: &str) -> Option<HostUse<'i>> {
     let unmanaged = interfaces.iter().filter(|interface| !interface.managed);
     let interface = unmanaged.clone().find(|interface| interface.name == name)?;
-    if let Some(address) = interface.addresses.iter().find(|cidr| !cidr.starts_with("fe80:")) {
+    if let Some(address) =
+        interface.addresses.iter().find(|cidr| !cidr.starts_with(LINK_LOCAL_PREFIX))
+    {
         return Some(HostUse::Address(address));
     }
     let master = interface.master.as_deref()?;

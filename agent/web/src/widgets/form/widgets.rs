@@ -82,6 +82,7 @@ impl Widgets<'_> {
                         }
                         @match &error.text {
                             ErrorText::Localized(text) => (with_inline_code(text)),
+                            // A message that starts with the field's name gets its label instead.
                             ErrorText::Message(message) if message.split(' ').next() == Some(field) => {
                                 (self.view.render_message(&self.view.translate(message).replacen(field, self.label(field), 1)))
                             }
@@ -211,6 +212,7 @@ impl Widgets<'_> {
                 let headings = columns.iter().map(|name| self.label(name));
                 rules.iter().map(|rule| rule.kind).zip(headings).collect()
             }
+            // `Kind::Node` stands for the key of a map, whatever that key names.
             Kind::Named(each) => vec![(Kind::Node, labels.key), (*each, labels.value)],
             Kind::List(each) => vec![(*each, self.label(name))],
             _ => Vec::new(),
@@ -239,13 +241,15 @@ impl Widgets<'_> {
         let &Control { name, kind, value, rule, cell } = control;
         let labels = &self.view.messages().forms;
         let field = name.split('.').next().unwrap_or(name);
-        let is_invalid = self
-            .errors
-            .of(field)
-            .any(|error| error.name == name || (cell.is_some() && name.starts_with(&error.name)));
+        let is_invalid = self.errors.of(field).any(|error| match cell {
+            // An error of a whole list or map marks each of its cells.
+            Some(_) => name.starts_with(&error.name),
+            None => error.name == name,
+        });
+        let is_error_elsewhere = !is_invalid && self.errors.of(field).next().is_some();
         let has_focus = self.focus == Some(field)
             && cell.is_none_or(|cell| cell.is_first)
-            && (is_invalid || self.errors.of(field).next().is_none());
+            && !is_error_elsewhere;
         let id = cell.is_none().then(|| format!("field-{name}"));
         let invalid = is_invalid.then_some("true");
         let label = cell.map(|cell| cell.label);
@@ -258,14 +262,14 @@ impl Widgets<'_> {
             Kind::Choice(_) | Kind::Document(..) | Kind::Switch => html! {
                 select id=[id] name=(name) aria-invalid=[invalid] autofocus[has_focus] aria-describedby=(description_id(name)) {
                     @let options = self.options(name, kind, &[value]);
-                    @let only = options.first().filter(|_| rule.required && options.len() == 1 && value.is_empty());
-                    option value="" selected[value.is_empty() && only.is_none()] {
+                    @let preselects_only_option = rule.required && options.len() == 1 && value.is_empty();
+                    option value="" selected[value.is_empty() && !preselects_only_option] {
                         @match rule.default {
                             Some(default) => ((labels.default)(&self.describe(name, default))),
                             None => (if rule.required { labels.choose } else { labels.not_set }),
                         }
                     }
-                    @for (option, label) in &options { option value=(option) selected[option == value || only.is_some()] { (label) } }
+                    @for (option, label) in &options { option value=(option) selected[option == value || preselects_only_option] { (label) } }
                 }
                 (self.render_missing_documents(name, kind))
             },

@@ -77,14 +77,14 @@ fn back_up(
         ));
     }
     let used_bytes = containers.used_bytes(&spec)?;
-    let is_consistent = order.freezes || spec.root.location.is_copy_on_write();
+    let needs_consistent_view = order.freezes || spec.root.location.is_copy_on_write();
     let draft = Draft::begin(worker, order, storage)?;
     let guest = SavedGuest::Container(SavedContainer { spec, used_bytes }.into());
     let mut manifest = draft.manifest(catalog, guest);
 
     // The end of the transaction thaws the container, or deletes its temporary copy.
     let written = containers.transact(&mut record, Work::prepare(), |record| {
-        let (root, consistency) = if is_consistent {
+        let (root, consistency) = if needs_consistent_view {
             containers.open_consistent(record, used_bytes)?
         } else {
             containers.open_unpaused(record)?
@@ -115,10 +115,10 @@ fn write_rootfs(
     let mut encoder = zstd::Encoder::new(output, COMPRESSION_LEVEL).at(&path)?;
     encoder.include_checksum(true).at(&path)?;
 
-    let mut done = 0;
+    let mut packed_bytes = 0;
     let encoder = root.pack(encoder, &path, &mut |bytes| {
-        done += bytes;
-        repository.channel.progress(done, used_bytes.max(done));
+        packed_bytes += bytes;
+        repository.channel.progress(packed_bytes, used_bytes.max(packed_bytes));
         repository.note_progress_and_check_cancelled()
     })?;
     let output = encoder.finish().at(&path)?.into_inner().map_err(io::Error::from).at(&path)?;

@@ -43,12 +43,14 @@ struct StoredBackup {
 pub(super) fn send(worker: &Worker, id: &BackupRef, frames: &Receiver<Vec<u8>>) -> Result<()> {
     let (saved, mut backup) = verify_and_open(worker, id)?;
     worker.channel.send(&VmEvent::Peer(serde_json::to_string(&saved).at(id)?));
-    // This goes on after the file, because the end of this worker would cancel the receiver.
+    // The loop continues after the file is sent, because the receiver is cancelled if this worker
+    // ends.
     while let Some(MigrationInput::Connect(DataChannel::Copy)) = read_input(frames) {
         if worker.run_mode() == RunMode::Real {
             let mut stream = worker.channel.open_stream()?;
             io::copy(&mut backup.file, &mut stream).at(id)?;
             stream.shutdown(Shutdown::Write).at(id)?;
+            // Wait until the receiver closes the connection.
             io::copy(&mut stream, &mut io::sink()).at(id)?;
         }
     }
@@ -97,9 +99,10 @@ pub(super) fn restore(
     let (saved, stored) = read_backup(worker, id, source)?;
     let current = original.as_ref().map(|(record, _lock)| &record.spec);
     let mut plan = plan_restore(&containers, &saved.spec, current, options)?;
-    containers.fit_disk(&mut plan, saved.used_bytes, 0)?;
+    let snapshot_count = 0;
+    containers.fit_disk(&mut plan, saved.used_bytes, snapshot_count)?;
     info!(container = %plan.spec.id, backup = %id.backup, mode = ?worker.run_mode(), "restore planned");
-    let fill = |spec: &ContainerSpec| {
+    let stage_root = |spec: &ContainerSpec| {
         let mut root = containers.stage_empty(spec)?;
         unpack(worker, id, stored, &root)?;
         setup::keep_login(&mut root, &saved.spec, spec)?;
@@ -107,7 +110,7 @@ pub(super) fn restore(
     };
 
     let Some((mut record, _lock)) = original else {
-        return containers.build(plan, FinalState::started_if(options.start), fill);
+        return containers.build(plan, FinalState::started_if(options.start), stage_root);
     };
     containers.check_macs_are_free(&plan.spec)?;
     let planned = containers.plan_details(&plan)?;
@@ -122,7 +125,7 @@ pub(super) fn restore(
         if has_instance && check_files(&record.spec).is_ok() {
             containers.configure(&record.spec, Startability::Locked)?;
         }
-        let root = fill(&plan.spec)?;
+        let root = stage_root(&plan.spec)?;
         *record = Record::new(plan.spec);
         containers.commit_staging(record, root)
     })?;
