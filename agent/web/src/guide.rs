@@ -59,13 +59,14 @@ pub(super) async fn show_topic(view: View, Path(name): Path<String>) -> Response
 
 /// Returns a topic in the user's language, if it is translated.
 pub(super) fn localized(view: &View, topic: Topic) -> Topic {
-    let translated = TOPICS_ZH_HANT
-        .iter()
-        .find(|candidate| candidate.name == topic.name && view.language == Language::Chinese);
+    if view.language != Language::Chinese {
+        return topic;
+    }
+    let translated = TOPICS_ZH_HANT.iter().find(|candidate| candidate.name == topic.name);
     translated.copied().unwrap_or(topic)
 }
 
-/// Returns the `lang` attribute of a topic, unless it is in the language of the page.
+/// Returns the `lang` attribute of an English topic. A translated one is in the page's language.
 fn language_of(topic: Topic) -> Option<&'static str> {
     (!TOPICS_ZH_HANT.contains(&topic)).then_some("en")
 }

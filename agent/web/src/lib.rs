@@ -65,14 +65,16 @@ async fn require_sign_in(
         Some(url) if request.method() == Method::GET => url.as_str(),
         _ => "/",
     };
-    let back = url_encoded(requested_page, true);
+    let keep_slashes = true;
+    let back = url_encoded(requested_page, keep_slashes);
     let resend_page = access::unsent_form::offer_to_resend(&agent, request).await;
     resend_page.unwrap_or_else(|| Redirect::to(&format!("/sign-in?to={back}")).into_response())
 }
 
 /// Middleware that redirects cluster pages to the start page if the node is not in a cluster.
 async fn require_cluster(State(agent): State<Agent>, request: Request, next: Next) -> Response {
-    match agent.names().1 {
+    let (_, cluster_name) = agent.names();
+    match cluster_name {
         Some(_) => next.run(request).await,
         None => Redirect::to("/").into_response(),
     }
@@ -96,6 +98,7 @@ async fn follow_renames(
         && let Ok(caller) = &context.who
         && let Some(id) = agent.find_renamed_node(caller, name).await
     {
+        // Both prefixes end with `s/`. Without that, a name such as `node` would match the prefix.
         return Redirect::temporary(&url.replacen(&format!("s/{name}"), &format!("s/{id}"), 1))
             .into_response();
     }

@@ -239,6 +239,7 @@ impl View {
 
     /// Renders the menu of the Data Center.
     pub(super) fn render_datacenter_menu(&self) -> Markup {
+        // All Settings stands in for a page that this user's menu lacks.
         let current = Page::owning(self.current_path())
             .map(|page| if self.is_in_menu(page) { page } else { Page::Settings });
         let groups = MENU.map(|group| {
@@ -326,12 +327,16 @@ impl View {
     /// Returns the entries below `base` that are shown. The first is current unless another is.
     fn object_entries(&self, base: &str, entries: &[Tab]) -> Vec<Entry> {
         let path = self.current_path();
-        let mut segment = path.split('/').nth(base.split('/').count()).unwrap_or_default();
+        let base_depth = base.split('/').count();
+        let mut current_segment = path.split('/').nth(base_depth).unwrap_or_default();
         // The forms that restore a VM's backup have their paths below those of all backups.
         if path.starts_with(Page::Backup.path()) {
-            segment = "backups";
+            current_segment = "backups";
         }
-        let current = entries.iter().position(|entry| entry.0 == segment).unwrap_or_default();
+        let current = entries
+            .iter()
+            .position(|(segment, ..)| *segment == current_segment)
+            .unwrap_or_default();
         let mut shown = Vec::new();
         for (index, &(segment, label, icon, is_shown)) in entries.iter().enumerate() {
             if is_shown {
@@ -343,11 +348,13 @@ impl View {
         shown
     }
 
+    /// Returns the number on a page's menu entry. For a page of settings, it is how many of its
+    /// documents are named in notices.
     fn count_alerts(&self, page: Page) -> usize {
         let failures = self.notice_messages(NoticeTopic::Consumers);
-        let local = self.status().into_iter().flat_map(|status| &status.notices);
-        let local = local.map(|notice| &notice.message);
-        let paths = failures.chain(local).flat_map(|message| paths_in(message));
+        let local_notices = self.status().into_iter().flat_map(|status| &status.notices);
+        let local_messages = local_notices.map(|notice| &notice.message);
+        let paths = failures.chain(local_messages).flat_map(|message| paths_in(message));
         match page {
             Page::Cluster => self
                 .current_members()

@@ -130,10 +130,12 @@ impl View {
     }
 
     /// Renders text in which backticks mark code, with RFC 3339 times in the browser's zone.
+    /// `original` is the English message, and `has_english` says that some of it is untranslated.
     fn render_translation(&self, text: &str, original: &str, has_english: bool) -> Markup {
         let rendered = html! {
             @for (index, part) in truncate(text, CHARS_MAX).split('`').enumerate() {
-                @if index % 2 == 0 { (self.render_with_times(part)) } @else { (self.render_code(part, original)) }
+                @let is_code = index % 2 == 1;
+                @if is_code { (self.render_code(part, original)) } @else { (self.render_with_times(part)) }
             }
         };
         if !has_english {

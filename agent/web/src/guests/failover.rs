@@ -47,7 +47,7 @@ async fn render_page(view: &View, error: Option<&ApiError>) -> Response {
         Err(error) => return view.render_error_page(&error),
     };
     let labels = &view.messages().failover;
-    // A lease changes without an event.
+    // A lease changes without an event, so the page refreshes until all leases have settled.
     let settled = if status.disarmed.is_some() { LeaseState::Disarmed } else { LeaseState::Held };
     let is_changing = status.vms.iter().any(|vm| vm.lease != settled);
     let content = html! {

@@ -50,8 +50,9 @@ pub(super) async fn run_guest_action(
 /// Returns `url` with this task as its parameter `task`, in place of an earlier one.
 fn with_task(url: &str, task: Option<&str>) -> String {
     let (path, query) = url.split_once('?').unwrap_or((url, ""));
-    let kept = query.split('&').filter(|pair| !pair.is_empty() && !pair.starts_with("task="));
-    let mut pairs = Vec::from_iter(kept.map(str::to_owned));
+    let other_pairs =
+        query.split('&').filter(|pair| !pair.is_empty() && !pair.starts_with("task="));
+    let mut pairs = Vec::from_iter(other_pairs.map(str::to_owned));
     pairs.extend(task.map(|id| format!("task={}", url_encoded(id, false))));
     if pairs.is_empty() { path.to_owned() } else { format!("{path}?{}", pairs.join("&")) }
 }

@@ -63,12 +63,13 @@ impl View {
 /// Renders the guest's name and state, its node, and how long it has been in that state.
 fn render_title(view: &View, guest: &Guest) -> Markup {
     let labels = &view.messages().guests;
+    let (_, kind_label) = view.guest_kind(guest);
     html! {
         div {
             h1.break { (guest.name) " " (render_state_badge(view, guest)) }
             ul.facts {
                 li {
-                    (view.guest_kind(guest).1)
+                    (kind_label)
                     (labels.on_node)
                     (render_node_link(&guest.node_id, &guest.node))
                 }

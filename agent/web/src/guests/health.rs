@@ -40,7 +40,8 @@ pub(super) async fn acknowledge(view: View, Form(request): Form<AcknowledgeVm>) 
 
 /// Renders the problems of one guest. Its page already says if its node does not answer.
 pub(super) async fn render_guest_problems(view: &View, guest: &Guest) -> Markup {
-    if guest.engine != Engine::Libvirt || guest.age_s.is_some() {
+    let is_stale = guest.age_s.is_some();
+    if guest.engine != Engine::Libvirt || is_stale {
         return Markup::default();
     }
     let request = GetVmHealth { node: Some(guest.node_id.clone()) };

@@ -73,7 +73,7 @@ async fn render_guest_list(
     node: Option<&NodeOutline>,
 ) -> Response {
     let labels = &view.messages().guests;
-    let nodes = &view.messages().nodes;
+    let node_labels = &view.messages().nodes;
     let node_id = node.map(|node| node.id.as_str());
     let target = Target::of_guests(&query.q).map_err(ApiError::from);
     let mut guests: Vec<&Guest> = tree.iter().flat_map(|branch| &branch.guests).collect();
@@ -116,13 +116,13 @@ async fn render_guest_list(
                         input type="search" name="q" value=(query.q) placeholder=(labels.filter)
                             aria-label=(labels.filter_label) spellcheck="false";
                     }
-                    button.btn { (nodes.apply) }
-                    span role="status" { ((nodes.matching)(matching.len(), count)) }
+                    button.btn { (node_labels.apply) }
+                    span role="status" { ((node_labels.matching)(matching.len(), count)) }
                 }
                 @if count == 0 {
                     div.nil { h2 { (labels.none) } p.soft { (labels.none_how) } }
                 } @else if matching.is_empty() {
-                    div.nil { h2 { (labels.none_fits) } a.btn href=(list_url) { (nodes.take_off) } }
+                    div.nil { h2 { (labels.none_fits) } a.btn href=(list_url) { (node_labels.take_off) } }
                 } @else {
                     (render_paginated_guests(view, query, &filter, &matching, &statistics))
                 }
@@ -164,7 +164,10 @@ async fn load_notices_without_guests(
         Survey::ask(view, Need::Vms, |other| node.is_none_or(|node| node.id == other.id)).await;
     let mut tree = tree.to_vec();
     for branch in tree.iter_mut().filter(|branch| survey.lacks(&branch.name)) {
-        branch.engines.retain(|engine| engine.health != Health::Denied || engine.running > Some(0));
+        branch.engines.retain(|engine| {
+            let runs_guests = engine.running.is_some_and(|count| count > 0);
+            engine.health != Health::Denied || runs_guests
+        });
     }
     html! {
         (survey.render_notice(view).unwrap_or_default())
@@ -200,7 +203,8 @@ fn render_paginated_guests(
     let from = page_index * PAGE_SIZE;
     let to = (from + PAGE_SIZE).min(matching.len());
     let buttons = render_bulk_buttons(view);
-    let rows = if buttons.0.is_empty() { Rows::Plain } else { Rows::Selectable };
+    let has_buttons = !buttons.0.is_empty();
+    let rows = if has_buttons { Rows::Selectable } else { Rows::Plain };
     html! {
         form method="post" action=(power::PATH) {
             (render_guest_table(view, matching[from..to].iter().copied(), statistics, rows))

@@ -174,7 +174,8 @@ fn render_options(view: &View, kind: PlanKind, plan: &ApiResult<DrainReport>) ->
                     }
                 }
             } @else if may_migrate && has_migrated {
-                (render_checkbox("migrate", migration.bring_back, "", true))
+                @let is_checked = true;
+                (render_checkbox("migrate", migration.bring_back, "", is_checked))
             }
             (render_checkbox("mark_only", labels.mark_only, labels.mark_only_help, has_no_plan))
         }

@@ -137,14 +137,14 @@ async fn render_page(
         return with_error_status(error, page);
     }
 
-    let mut candidates = Vec::new();
+    let mut panels = Vec::new();
     if let Ok(plan) = &mut plan {
         plan.candidates.retain(|candidate| !survey.lacks(&candidate.node));
         // List the nodes that can take the guest first.
         plan.candidates.sort_by_key(|candidate| candidate.checks.failure().is_some());
         for candidate in &plan.candidates {
             let is_proposed = plan.target.as_ref() == Some(&candidate.node);
-            candidates.push(render_candidate(view, candidate, is_proposed, &url));
+            panels.push(render_candidate(view, candidate, is_proposed, &url));
         }
     }
     let storages = target_storages(view, guest.kind).await;
@@ -153,13 +153,13 @@ async fn render_page(
         div.stack.page-form {
             @if let Some(error) = error.or(plan.as_ref().err()) { (view.render_error(error)) }
             (not_set_up)
-            @if plan.is_ok() && candidates.is_empty() && survey.lacking.is_empty() {
+            @if plan.is_ok() && panels.is_empty() && survey.lacking.is_empty() {
                 section.panel { div.nil { p { (labels.no_candidates) } (render_invite_button(view)) } }
             }
             // The best node comes before the options, so that its button is in view.
-            @if let Some(best) = candidates.first() { (best) }
+            @if let Some(best) = panels.first() { (best) }
             (render_options(view, guest, form, &storages, &url))
-            @for other in candidates.iter().skip(1) { (other) }
+            @for other in panels.iter().skip(1) { (other) }
         }
     };
     with_error_status(error, view.render_guest_layout(guest, &content))
@@ -173,11 +173,12 @@ async fn survey_failing_nodes<'v>(
 ) -> Survey<'v> {
     let candidates = plan.iter().flat_map(|plan| &plan.candidates);
     let failing = candidates.filter(|candidate| candidate.checks.failure().is_some());
-    let failing = BTreeSet::from_iter(failing.map(|candidate| candidate.id.as_str()));
+    let failing_ids = BTreeSet::from_iter(failing.map(|candidate| candidate.id.as_str()));
     Survey::ask(view, Need::Migration, |node| {
-        let is_source = node.id == guest.node_id && !failing.is_empty();
+        let is_source_of_failure = node.id == guest.node_id && !failing_ids.is_empty();
+        let is_suspect = plan.is_none() || is_source_of_failure || failing_ids.contains(&*node.id);
         // Proxmox VE and Incus migrate their own guests, and need no `peerage setup`.
-        guest.is_manageable() && (plan.is_none() || is_source || failing.contains(&*node.id))
+        guest.is_manageable() && is_suspect
     })
     .await
 }
@@ -296,14 +297,14 @@ fn render_checks(view: &View, checks: &[&MigrationCheck]) -> Markup {
 }
 
 fn render_check(view: &View, check: &MigrationCheck) -> Markup {
-    let MigrationCheck { check, result, message, .. } = check;
+    let MigrationCheck { check: kind, result, message, .. } = check;
     let labels = &view.messages().migration;
     let (glyph, outcome) = match result {
         CheckResult::Ok => ("pass", labels.ok),
         CheckResult::Warning => ("warn", labels.warning),
         CheckResult::Failed => ("fail", labels.failed),
     };
-    let label = match check {
+    let label = match kind {
         CheckKind::Permission => labels.permission,
         CheckKind::Connection => labels.connection,
         CheckKind::Versions => labels.versions,

@@ -71,7 +71,8 @@ fn render_guests_panel(
 
 fn render_engine_badge(view: &View, branch: &Branch, engine: &EngineStatus) -> Markup {
     let is_healthy = engine.health == Health::Ok;
-    let class = if is_healthy && branch.age_s.is_none() { "pass" } else { "stale" };
+    let is_current = branch.age_s.is_none();
+    let class = if is_healthy && is_current { "pass" } else { "stale" };
     let tooltip = engine.message.as_ref().map(|message| view.translate(message));
     html! {
         span.s.(class) title=[tooltip] {

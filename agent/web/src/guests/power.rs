@@ -36,6 +36,7 @@ pub(super) async fn preview_or_run_bulk_action(
     let guests = form.load_guests(&view).await;
 
     let back = guest_list_url(filter);
+    // Only the form of a preview has an operation ID, so it means that the user has confirmed.
     match form.operation() {
         Some(operation) if guests.len() <= GUESTS_MAX => {
             let missing = form.ticked().len().saturating_sub(guests.len());

@@ -53,7 +53,9 @@ pub(super) async fn run_on_one_guest(
     let task = view.agent.serve_form(&caller, request).await?.task;
     match timeout(wait_max, wait_for_outcome(&view.agent, &caller, &task)).await {
         Ok(Some(Err(error))) => Err(error),
+        // A guest has the same state after a restart as before it.
         Ok(Some(Ok(_))) if action != Action::Restart => Ok(None),
+        // This includes a task that is still running, or that cannot be followed.
         _ => Ok(Some(task)),
     }
 }

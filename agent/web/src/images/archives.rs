@@ -51,9 +51,13 @@ async fn show_first_storage(view: View) -> Response {
         .iter()
         .map(|storage| ListArchives { node: None, storage: storage.id.clone().into() });
     let lists = join_all(requests.map(|request| view.call(request))).await;
-    let with_archives =
+    let first_with_archives =
         lists.iter().position(|list| list.as_ref().is_ok_and(|list| !list.archives.is_empty()));
-    if let Some(storage) = active.get(with_archives.unwrap_or(0)).copied().or(storages.first()) {
+    let best_active = match first_with_archives {
+        Some(index) => active.get(index),
+        None => active.first(),
+    };
+    if let Some(storage) = best_active.copied().or(storages.first()) {
         return Redirect::to(&archives_url(&storage.id)).into_response();
     }
     let content = html! {
@@ -77,8 +81,10 @@ pub(super) async fn render_page(view: &View, id: &str) -> Response {
         view.visible_items(ListImageStorages {})
     );
     let storage = storages.iter().find(|storage| storage.id == id);
-    let node =
-        list.as_ref().ok().map(|list| list.location.node.clone()).or(view.query_value("node"));
+    let node = match &list {
+        Ok(list) => Some(list.location.node.clone()),
+        Err(_) => view.query_value("node"),
+    };
     // During impersonation, the script would upload as the user who has signed in.
     let can_upload = may_manage(view, id)
         && view.impersonator.is_none()

@@ -70,6 +70,7 @@ impl DownloadForm {
         }
     }
 
+    /// Renders the form for a URL. It shows `error` if it was the one that was submitted.
     pub(super) fn render(
         &self,
         view: &View,
@@ -102,10 +103,11 @@ impl DownloadForm {
 pub(super) fn render_upload_form(view: &View, location: &ImageLocation) -> Markup {
     let labels = &view.messages().images;
     let file = html! { input #upload-file type="file" required; };
+    let is_checked = false;
     let fields = html! {
         (render_field("upload-file", labels.file, labels.file_help, &file))
         (render_options(view, "upload", "", ""))
-        (render_checkbox("upload-replace", labels.replace, "", false))
+        (render_checkbox("upload-replace", labels.replace, "", is_checked))
     };
     let form = UploadForm {
         route: "images",

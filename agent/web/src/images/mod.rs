@@ -84,17 +84,18 @@ async fn render_content(
     // Read the task before the images, so that the list is never older than the task's state.
     let task = render_task(view).await;
     let request = ListImages { node: view.query_value("node"), storage: id.to_owned() };
-    let archives = ListArchives { node: request.node.clone(), storage: id.to_owned().into() };
+    let archives_request =
+        ListArchives { node: request.node.clone(), storage: id.to_owned().into() };
     let (list, storages, archives) = tokio::join!(
         view.call(request),
         view.visible_items(ListImageStorages {}),
-        view.call(archives)
+        view.call(archives_request)
     );
 
     let storage = storages.iter().find(|storage| storage.id == id);
     // A storage for backups or an LVM pool holds no images.
     if storage.is_none() && list.is_err() && error.is_none() {
-        if view.storages().any(|(known, _)| known == id) {
+        if view.storages().any(|(configured_id, _)| configured_id == id) {
             return render_without_images(view, id, &task, archives.ok()).await;
         }
         if archives.is_ok() {
@@ -113,8 +114,9 @@ async fn render_content(
                 view.render_denied_notice(Privilege::SettingsImages.on(storage_id.resource()));
             let is_shared = storage.is_some_and(|storage| storage.shared);
             let vm_data = render_vm_data(view, id, Some(&list.location.node), is_shared).await;
+            let can_remove = denial.is_none();
             html! {
-                (table::render_images(view, list, denial.is_none()))
+                (table::render_images(view, list, can_remove))
                 (vm_data)
                 @if let Some(found) = archives.ok().filter(|found| !found.archives.is_empty()) {
                     (archives::render_archives(view, &found))
@@ -159,7 +161,8 @@ async fn render_vm_data(view: &View, id: &str, node: Option<&str>, is_shared: bo
         if !holds("images") && !holds("rootdir") {
             return Markup::default();
         }
-        view.render_vm_disks(id, node.filter(|_| !is_shared)).await
+        let only_node = if is_shared { None } else { node };
+        view.render_vm_disks(id, only_node).await
     };
     let backups = async {
         if holds("backup") { view.render_stored_backups(id, node).await } else { Markup::default() }
@@ -248,7 +251,8 @@ pub(crate) fn render_node_tabs(
 /// Renders the task that the user has just started.
 async fn render_task(view: &View) -> Markup {
     let Some(id) = view.query_value("task") else { return Markup::default() };
-    let details = match view.call(FollowTask::after(&id, 0)).await {
+    let skipped_lines = 0;
+    let details = match view.call(FollowTask::after(&id, skipped_lines)).await {
         Ok(details) => details,
         Err(error) => return view.render_error(&error),
     };

@@ -138,14 +138,14 @@ fn render_event_group_links(view: &View, query: &EventListQuery) -> Markup {
 /// Renders an event as one line.
 pub(crate) fn render_event_row(view: &View, event: &Event) -> Markup {
     // The ID still leads to a node after a rename.
-    let id =
+    let member_id =
         event.data["id"].as_str().filter(|id| view.members().iter().any(|member| member.id == *id));
     html! {
         li data-key=(event.id) {
             (view.render_time(&event.at))
             i.g.(event_icon_class(event)) aria-hidden="true" {}
             @match &event.node {
-                Some(node) => { a href={ "/nodes/" (url_encoded(id.unwrap_or(node), false)) } { (node) } }
+                Some(node) => { a href={ "/nodes/" (url_encoded(member_id.unwrap_or(node), false)) } { (node) } }
                 None => { span {} }
             }
             p {

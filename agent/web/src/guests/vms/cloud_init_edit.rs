@@ -78,7 +78,8 @@ pub(super) fn parse_changes(
             continue;
         }
         let is_dhcp = setting == Addresses && text.trim().eq_ignore_ascii_case("dhcp");
-        // The form lists all gateways, while the API keeps that of an IP version that is not named.
+        // Changed gateways are cleared first. The form lists all of them, but the API would keep
+        // the old gateway of an IP version that the change does not name.
         if text.trim().is_empty() || is_dhcp || setting == Gateways {
             changes.clear_cloud_init.push(setting);
         }

@@ -68,6 +68,7 @@ fn field_row(view: &View, vm: &VmDetails, item: &HardwareItem) -> Row {
         };
         parts.push(text);
     }
+    // `vm.tpm` says whether there is a TPM, and `vm.hardware.tpm` is its model, if reported.
     if *item == HardwareItem::Firmware && vm.tpm && vm.hardware.tpm.is_none() {
         parts.push("TPM".to_owned());
     }

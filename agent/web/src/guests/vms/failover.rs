@@ -23,7 +23,8 @@ fn preferred_nodes(vm: &VmDetails) -> &[String] {
     vm.failover.as_ref().map_or(&[], |policy| &policy.preferred_nodes)
 }
 
-fn places(view: &View, vm: &VmDetails) -> usize {
+/// Returns how many drop-down lists the form has, one for each place in the order of preference.
+fn place_count(view: &View, vm: &VmDetails) -> usize {
     view.current_members().count().min(PLACES).max(preferred_nodes(vm).len())
 }
 
@@ -57,7 +58,7 @@ pub(super) fn render_fields(widgets: &Widgets<'_>, vm: &VmDetails) -> Markup {
     let choices = Choices::blank(view.messages().forms.not_set).names(&nodes);
     html! {
         (widgets.field("failover", labels.turn_on).help(labels.turn_on_help).checkbox())
-        @for place in 1..=places(view, vm) {
+        @for place in 1..=place_count(view, vm) {
             (widgets.field(&place_field(place), &(labels.preferred_node)(place)).select(&choices))
         }
     }
@@ -84,7 +85,7 @@ pub(super) fn parse_changes(
         changes.failover = Some(is_on);
     }
     let chosen: Vec<String> =
-        (1..=places(view, vm)).filter_map(|place| entries.text(&place_field(place))).collect();
+        (1..=place_count(view, vm)).filter_map(|place| entries.text(&place_field(place))).collect();
     if is_on && chosen != preferred_nodes(vm) {
         changes.preferred_nodes = Some(chosen);
     }

@@ -138,7 +138,10 @@ impl Widgets<'_> {
             fields.iter().map(|field| (field.name, &field.control)).collect();
         self.with_rare_folded(&controls, |(name, control)| {
             let field = fields.iter().find(|field| field.name == name);
-            let current = field.zip(existing).and_then(|(field, device)| (field.get)(device));
+            let current = match (field, existing) {
+                (Some(field), Some(device)) => (field.get)(device),
+                _ => None,
+            };
             self.control_with_default(host, name, control, current.as_deref())
         })
     }
@@ -206,7 +209,7 @@ impl Widgets<'_> {
     /// Returns the control's own help. A size or number without one states the host's limit.
     fn help_text(&self, host: &VmHost, name: &str, control: &Control) -> Option<String> {
         let labels = &self.view.messages().vms;
-        // Its own help explains units, which the form has in a list.
+        // The disk size's own help explains units, but this form offers them in a list.
         if name == DISK_SIZE {
             return Some(labels.disk_size_help.to_owned());
         }

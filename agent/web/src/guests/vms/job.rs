@@ -90,7 +90,8 @@ pub(super) async fn show_job(view: View, Path(id): Path<String>) -> Response {
 
     let has_succeeded = matches!(details.outcome::<IgnoredAny>(), Some(Ok(_)));
     let Some(request) = guest_of_task(&details) else {
-        return render_job_page(&view, &details, false);
+        let awaits_vm = false;
+        return render_job_page(&view, &details, awaits_vm);
     };
     match view.call(request).await {
         Ok(detail) => {

@@ -63,10 +63,12 @@ impl ImageOffers {
         }
         offers.add_images_to_copy(view, node, kind, &usable).await;
         let may_download = storages.iter().any(|id| may_add_images(view, id));
-        for entry in entries_for(kind).iter().filter(|_| may_download) {
-            let stored = format!("/{}", entry.stored_name());
-            if !offers.disks.iter().any(|image| image.ends_with(&stored)) {
-                offers.downloads.push(entry);
+        if may_download {
+            for entry in entries_for(kind) {
+                let suffix = format!("/{}", entry.stored_name());
+                if !offers.disks.iter().any(|image| image.ends_with(&suffix)) {
+                    offers.downloads.push(entry);
+                }
             }
         }
         offers.storage_links = render_storage_links(view, node, &storages);

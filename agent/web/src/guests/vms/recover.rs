@@ -200,7 +200,7 @@ fn render_form(widgets: &Widgets<'_>, node: &str, vm: &RecoverableVm) -> Markup 
                         .checkbox())
                 }
                 (widgets.field("start", labels.start).checkbox())
-                // Each of these is the way out of a refusal, and appears with that.
+                // Each of these fields appears only after a refusal that it can resolve.
                 @if widgets.has_entry_or_error(&["name"]) {
                     (widgets.field("name", messages.vms.name).input())
                 }

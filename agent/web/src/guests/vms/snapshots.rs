@@ -111,6 +111,7 @@ async fn load_page(
 fn render_snapshot_form(widgets: &Widgets<'_>, guest: &Guest, list: &SnapshotList) -> Markup {
     let view = widgets.view;
     let labels = &view.messages().vm_backups;
+    let has_description = guest.engine != Engine::Incus || guest.is_manageable();
     html! {
         form.panel.form #take-snapshot method="post" action=(view.current_path()) {
             header { h2 { (labels.take_snapshot) } }
@@ -118,7 +119,7 @@ fn render_snapshot_form(widgets: &Widgets<'_>, guest: &Guest, list: &SnapshotLis
                 (widgets.field("name", view.messages().vms.name)
                     .help(labels.snapshot_name_help)
                     .input())
-                @if guest.engine != Engine::Incus || guest.is_manageable() {
+                @if has_description {
                     (widgets.field("description", labels.description).input())
                 }
                 div.wide {
@@ -193,7 +194,8 @@ fn render_snapshot_cells(
     }
 }
 
-/// Renders the button for a rollback. Its form confirms just the later snapshots that it names.
+/// Renders the button for a rollback. If the rollback destroys later snapshots, the field `discard`
+/// names them, so that the user agrees to lose only those.
 fn render_rollback(row: &RowAction<'_>, guest: &Guest, list: &SnapshotList, name: &str) -> Markup {
     let labels = &row.view.messages().vm_backups;
     let consequence = (labels.roll_back_means)(&guest.name, name);

@@ -27,7 +27,8 @@ pub(crate) struct VmSummary {
 impl VmSummary {
     pub(crate) async fn load(view: &View, guest: &Guest) -> Self {
         let Ok(uuid) = guest.key.parse() else { return Self::default() };
-        if !guest.is_manageable() || guest.age_s.is_some() {
+        let is_stale = guest.age_s.is_some();
+        if !guest.is_manageable() || is_stale {
             return Self::default();
         }
         let node = guest.node_id.clone();

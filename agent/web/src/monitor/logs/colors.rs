@@ -7,6 +7,23 @@
 const ESCAPE: &str = r"\u{1b}";
 const BELL: &str = r"\u{7}";
 
+// The parameters of SGR. The last digit of a plain or bright foreground is the ANSI color.
+const RESET: u8 = 0;
+const BOLD: u8 = 1;
+const NOT_BOLD: u8 = 22;
+const FOREGROUND_FIRST: u8 = 30;
+const FOREGROUND_LAST: u8 = 37;
+const EXTENDED_FOREGROUND: u8 = 38;
+const DEFAULT_FOREGROUND: u8 = 39;
+const EXTENDED_BACKGROUND: u8 = 48;
+const EXTENDED_UNDERLINE: u8 = 58;
+const BRIGHT_FIRST: u8 = 90;
+const BRIGHT_LAST: u8 = 97;
+
+// The first parameter of an extended color.
+const MODE_RGB: u8 = 2;
+const MODE_PALETTE: u8 = 5;
+
 /// The classes of the ANSI colors. Black and white would vanish in one of the themes.
 const CLASSES: [&str; 8] = ["", "red", "green", "yellow", "blue", "magenta", "cyan", ""];
 
@@ -43,25 +60,32 @@ pub(super) fn runs(line: &str) -> Vec<Run<'_>> {
 fn consume_sequence<'t>(text: &'t str, style: &mut Run<'_>) -> Option<&'t str> {
     // A hyperlink (OSC 8) keeps its label, and loses its address.
     if let Some(link) = text.strip_prefix("]8;") {
+        // The address ends at the backslash of the terminator. A space before it fails the match.
         let rest = &link[link.find([' ', '\\'])?..];
         return rest.strip_prefix(BELL).or_else(|| rest.strip_prefix(ESCAPE)?.strip_prefix('\\'));
     }
     let text = text.strip_prefix('[')?;
     let (codes, rest) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != ';')?);
     // grep and gcc erase the rest of the line after each color.
-    if let Some(rest) = rest.strip_prefix('K').filter(|_| codes.is_empty()) {
+    if let Some(rest) = rest.strip_prefix('K')
+        && codes.is_empty()
+    {
         return Some(rest);
     }
     let rest = rest.strip_prefix('m')?;
-    let mut codes = codes.split(';').map(|code| code.parse::<u8>().unwrap_or(0));
+    let mut codes = codes.split(';').map(|code| code.parse::<u8>().unwrap_or(RESET));
     while let Some(code) = codes.next() {
         match code {
-            0 => *style = Run::default(),
-            1 | 22 => style.is_bold = code == 1,
-            30..=37 | 90..=97 => style.color = CLASSES[usize::from(code % 10)],
-            38 => style.color = extended_color(&mut codes),
-            39 => style.color = "",
-            48 | 58 => _ = extended_color(&mut codes),
+            RESET => *style = Run::default(),
+            BOLD => style.is_bold = true,
+            NOT_BOLD => style.is_bold = false,
+            FOREGROUND_FIRST..=FOREGROUND_LAST | BRIGHT_FIRST..=BRIGHT_LAST => {
+                style.color = CLASSES[usize::from(code % 10)];
+            }
+            EXTENDED_FOREGROUND => style.color = extended_color(&mut codes),
+            DEFAULT_FOREGROUND => style.color = "",
+            // These are not rendered, but their parameters must be skipped.
+            EXTENDED_BACKGROUND | EXTENDED_UNDERLINE => _ = extended_color(&mut codes),
             _ => {}
         }
     }
@@ -72,14 +96,15 @@ fn consume_sequence<'t>(text: &'t str, style: &mut Run<'_>) -> Option<&'t str> {
 fn extended_color(codes: &mut impl Iterator<Item = u8>) -> &'static str {
     let mut next = || codes.next().unwrap_or(0);
     let channels = match (next(), next()) {
-        (5, index @ 0..16) => return CLASSES[usize::from(index % 8)],
-        (5, index @ 16..232) => [36, 6, 1].map(|place| (index - 16) / place % 6),
-        (2, red) => [red, next(), next()],
+        // The palette has the 8 ANSI colors, their bright forms, a 6×6×6 RGB cube, and then grays.
+        (MODE_PALETTE, index @ 0..16) => return CLASSES[usize::from(index % 8)],
+        (MODE_PALETTE, index @ 16..232) => [36, 6, 1].map(|place| (index - 16) / place % 6),
+        (MODE_RGB, red) => [red, next(), next()],
         _ => return "",
     };
     // The bits of an ANSI color's index are red, green and blue. Set those of the brighter channels.
     let half = channels.into_iter().max().unwrap_or(0) / 2;
-    CLASSES[(0..3).map(|at| usize::from(channels[at] > half) << at).sum::<usize>()]
+    CLASSES[(0..3).map(|bit| usize::from(channels[bit] > half) << bit).sum::<usize>()]
 }
 
 #[cfg(test)]

@@ -184,15 +184,22 @@ fn render_storage(widgets: &Widgets<'_>) -> Markup {
     if ids.is_empty() && !view.can_read_setting("storage") {
         return field.help(view.messages().backup_schedule.storage_help).input();
     }
-    ids.extend(widgets.entries.text("storage").filter(|chosen| !ids.contains(chosen)));
+    if let Some(chosen) = widgets.entries.text("storage")
+        && !ids.contains(&chosen)
+    {
+        ids.push(chosen);
+    }
     field.select(&Choices::blank(view.messages().guest_pages.choose).names(&ids))
 }
 
 fn render_verification(widgets: &Widgets<'_>) -> Markup {
     let labels = &widgets.view.messages().guest_pages;
     let mut intervals = BTreeSet::from(VERIFY_DAYS);
-    intervals
-        .extend(widgets.entries.raw("verify_days").parse().ok().filter(|days: &u16| *days > 0));
+    if let Ok(current_days) = widgets.entries.raw("verify_days").parse::<u16>()
+        && current_days > 0
+    {
+        intervals.insert(current_days);
+    }
     let mut choices = Choices::default().option("0", labels.never_verify);
     for days in intervals {
         choices = choices.option(&days.to_string(), &(labels.verify_every)(days));

@@ -46,7 +46,10 @@ fn is_time_of_day(text: &str) -> bool {
 pub(super) fn fill(entries: &mut Entries, schedule: &str, retention: &str) {
     let (when, zone) = schedule.rsplit_once(' ').unwrap_or((schedule, UTC));
     let time = when.rsplit(' ').next().filter(|time| is_time_of_day(time));
-    let pattern = time.map_or(when.to_owned(), |time| when.replace(time, "TIME"));
+    let pattern = match time {
+        Some(time) => when.replace(time, "TIME"),
+        None => when.to_owned(),
+    };
     let preset = PRESETS.iter().find(|preset| preset.pattern == pattern);
     entries.set("repeat", preset.map_or(CUSTOM, |preset| preset.value));
     entries.set("time", time.unwrap_or("02:00"));

@@ -66,7 +66,8 @@ fn names_vm(value: &str, uuid: &str) -> bool {
 
 /// Sets the fields from a job's filters.
 pub(super) fn fill(entries: &mut Entries, target: &str, exclude: &str, vms: &[Guest]) {
-    let included = values_of(target, "id").filter(|_| exclude.is_empty());
+    // `None` means that checkboxes cannot express the filter. A list of VMs has no exceptions.
+    let included = if exclude.is_empty() { values_of(target, "id") } else { None };
     let excluded = if exclude.is_empty() { Some(Vec::new()) } else { values_of(exclude, "id") };
     let selection = match (included, excluded) {
         (Some(included), _) => {
@@ -145,15 +146,15 @@ pub(super) fn render(widgets: &Widgets<'_>, vms: &[Guest], pools: &[Pool]) -> Ma
         .option(FILTER, labels.filtered_vms);
     let mut tags = BTreeSet::from_iter(vms.iter().flat_map(|vm| &vm.tags).cloned());
     tags.extend(widgets.entries.text("tag"));
-    let tags = Choices::blank(labels.choose).names(&Vec::from_iter(tags));
-    let mut pools = BTreeSet::from_iter(pools.iter().map(|pool| pool.name.clone()));
-    pools.extend(widgets.entries.text("pool"));
-    let pools = Choices::blank(labels.choose).names(&Vec::from_iter(pools));
+    let tag_choices = Choices::blank(labels.choose).names(&Vec::from_iter(tags));
+    let mut pool_names = BTreeSet::from_iter(pools.iter().map(|pool| pool.name.clone()));
+    pool_names.extend(widgets.entries.text("pool"));
+    let pool_choices = Choices::blank(labels.choose).names(&Vec::from_iter(pool_names));
     html! {
         div.wide.fields.two {
             (widgets.field("selection", labels.selection).select(&selections))
-            div.if-tag { (widgets.field("tag", labels.tag).select(&tags)) }
-            div.if-pool { (widgets.field("pool", widgets.view.messages().pools.pool).select(&pools)) }
+            div.if-tag { (widgets.field("tag", labels.tag).select(&tag_choices)) }
+            div.if-pool { (widgets.field("pool", widgets.view.messages().pools.pool).select(&pool_choices)) }
         }
         div.wide.fields.two.if-filter {
             (widgets.field("target", backups.target).help(backups.target_help).input())

@@ -65,9 +65,11 @@ async fn load_page(page: &VmView, entries: &Entries, error: Option<&EntryError>)
     let mut list = view.call(request).await;
     let mut entries = entries.clone();
     if let Ok(VmBackupList { backups, .. }) = &mut list {
-        // The node sorts by name first, and the VM may have had several.
+        // Newest first. The node sorts by the VM's name, which may have changed between backups.
         backups.sort_by(|a, b| b.id.backup.cmp(&a.id.backup));
-        if let Some(newest) = backups.first().filter(|_| !entries.has("storage")) {
+        if let Some(newest) = backups.first()
+            && !entries.has("storage")
+        {
             entries.set("storage", &newest.id.storage);
         }
     }

@@ -43,8 +43,9 @@ async fn submit(
     entries: &Entries,
 ) -> Result<Response, EntryError> {
     request.options = parse_options(entries)?;
-    request.pool = entries.text("pool").filter(|_| !request.options.in_place);
+    request.pool = if request.options.in_place { None } else { entries.text("pool") };
     if request.options.in_place {
+        // Restore on the node that has the VM now, which need not be the one in the URL.
         if let Some(vm) = find_vm(view, &request.uuid).await? {
             request.node = vm.node_id;
         }
@@ -114,8 +115,8 @@ async fn load_form(
     let labels = &view.messages().vm_backups;
     let answers =
         tokio::join!(find_backup(view, request), view.call(GetVmHost::new(node, uuid.kind())));
-    let ((node, found), host) = match answers {
-        (Ok(found), Ok(host)) => (found, host),
+    let (node_name, found, host) = match answers {
+        (Ok((node_name, found)), Ok(host)) => (node_name, found, host),
         // The chosen node cannot take a VM, but the node that has the backup may.
         (Ok((_, Some(VmBackup { id, stored_on: Some(holder), .. }))), Err(_))
             if error.is_none() =>
@@ -131,12 +132,12 @@ async fn load_form(
         Some(listed) => listed.label(),
         None => backup.to_string(),
     };
-    let page = RestorePage::load(view, &node, &uuid).await;
+    let page = RestorePage::load(view, &node_name, &uuid).await;
     let form = Widgets::render_form(view, entries, error, |widgets| {
         html! {
             form.panel.form #restore method="post" action=(view.current_path()) {
                 header { h2.break { (label) } }
-                (render_fields(widgets, &host, &node))
+                (render_fields(widgets, &host, &node_name))
                 div.foot {
                     button.btn.primary { (labels.restore) }
                     @if uuid.capabilities().has_virtual_hardware {

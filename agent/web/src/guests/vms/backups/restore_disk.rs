@@ -96,7 +96,7 @@ async fn load_form(
     for vm in &vms {
         targets = targets.option(&vm.key, &format!("{}/{}", vm.node, vm.name));
     }
-    // Without the node's answer, the default storage remains.
+    // If the VM's node does not answer, no storage can be chosen and the default is used.
     let chosen = vms.iter().find(|vm| vm.key == entries.raw("to")).or(vms.first());
     let host = match chosen {
         Some(vm) => view.call(GetVmHost { node: vm.node_id.clone(), container: false }).await.ok(),

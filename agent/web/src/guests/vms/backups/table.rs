@@ -108,6 +108,7 @@ fn render_actions_cell(view: &View, node: &str, details: &VmBackup) -> Markup {
         ("vm", uuid.as_str()),
         ("backup", backup.as_str()),
     ];
+    // The action returns to this page, and adds the parameter `task` for its own task.
     let back = view.url_with(&["task", "back"], None);
     let url = format!("{PATH}?back={}", url_encoded(back.trim_end_matches('?'), false));
     let row = RowAction { view, url: &url, fields: &fields };

@@ -25,12 +25,12 @@ pub(super) async fn add_further_errors(
     parse: Parser,
     first: &mut EntryError,
 ) {
-    let Some(mut faulty) = first.field.clone() else { return };
+    let Some(mut faulty_field) = first.field.clone() else { return };
     let mut dry_runs = 0;
     // Each round resets another field, so this ends.
     loop {
-        reset(&mut entries, &faulty);
-        let next = match parse(view, &entries) {
+        reset(&mut entries, &faulty_field);
+        let next_error = match parse(view, &entries) {
             Err(error) => error,
             Ok(_) if dry_runs == DRY_RUNS_MAX => return,
             Ok(request) => {
@@ -39,7 +39,8 @@ pub(super) async fn add_further_errors(
                     return;
                 };
                 let field = refusal.field.as_deref().unwrap_or_default();
-                if first.about("image").is_some() && !INDEPENDENT_OF_IMAGE.contains(&field) {
+                let was_image_reset = first.about("image").is_some();
+                if was_image_reset && !INDEPENDENT_OF_IMAGE.contains(&field) {
                     return;
                 }
                 let error = EntryError::from(refusal);
@@ -50,12 +51,13 @@ pub(super) async fn add_further_errors(
                 error
             }
         };
-        match &next.field {
-            Some(field) if first.about(field).is_none() => faulty.clone_from(field),
+        // Stop at an error that names no field, or a field that was reset already.
+        match &next_error.field {
+            Some(field) if first.about(field).is_none() => faulty_field.clone_from(field),
             _ => return,
         }
         let mut others = std::mem::take(&mut first.others).into_vec();
-        others.push(next);
+        others.push(next_error);
         first.others = others.into();
     }
 }

@@ -24,6 +24,9 @@ use crate::view::View;
 
 pub(crate) const PATH: &str = "/storage/{storage}/archives/{name}/import";
 
+/// The tag of a [`NetworkMapping`] that puts a card into no VLAN.
+const NO_VLAN: u16 = 0;
+
 pub(crate) fn render_import_button(view: &View) -> Markup {
     html! {
         @if view.is_allowed(Privilege::GuestCreate.on(Resource::Anywhere)) {
@@ -150,7 +153,8 @@ impl ImportPage {
             let Ok(tag) = entries.parse(&field) else {
                 return Err(EntryError::at(&field, messages.vm_import.vlan_help));
             };
-            let tag = tag.or(Some(0));
+            // A blank field means no VLAN. With `None`, the card would keep its former one.
+            let tag = Some(tag.unwrap_or(NO_VLAN));
             options.nets.push(NetworkMapping { from: Some(card.clone()), to, tag });
         }
         for key in vm.devices.keys() {

@@ -90,6 +90,7 @@ pub(super) async fn review_or_create(view: View, Form(mut entries): Form<Entries
         return load_form(&view, &entries, key_check.err().as_ref()).await;
     }
 
+    // `entries` goes back to the browser, so only this copy gets the kept password.
     let mut to_submit = match entries.with_password(&view) {
         Ok(to_submit) => to_submit,
         Err(error) => return load_form(&view, &entries, Some(&error)).await,
@@ -233,8 +234,10 @@ async fn load_panels(view: &View, entries: &Entries, error: Option<&EntryError>)
 
     // A node without a working network gets advice on one bridge. The form lists the others.
     let setup = survey.ready.first().map(|(_, setup)| setup);
-    let advised_bridge =
-        setup.filter(|setup| !has_working_network(setup)).and_then(best_bridge_to_allow);
+    let advised_bridge = match setup {
+        Some(setup) if !has_working_network(setup) => best_bridge_to_allow(setup),
+        _ => None,
+    };
     let mut other_bridges = Vec::from_iter(setup.into_iter().flat_map(bridges_to_allow));
     other_bridges.retain(|bridge| Some(*bridge) != advised_bridge);
     let offer = NodeOffer {

@@ -155,8 +155,9 @@ fn render_move_fields(
     let labels = &view.messages().vm_changes;
     let mut storages = host.storages.clone();
     // Within its storage, a move turns a linked disk into a full one, or renames an adopted one.
-    let is_linked_or_adopted = disk.base.is_some() || !disk.path.contains(vm.id.as_str());
-    let may_stay = vm.id.capabilities().has_linked_clones && is_linked_or_adopted;
+    let is_linked = disk.base.is_some();
+    let is_adopted = !disk.path.contains(vm.id.as_str());
+    let may_stay = vm.id.capabilities().has_linked_clones && (is_linked || is_adopted);
     storages.retain(|id| disk.storage.as_ref() != Some(id) || may_stay);
     html! {
         p { (view.kind_texts(vm.id.kind()).move_disk_means) }
@@ -175,8 +176,8 @@ fn render_row_fields(
 ) -> Markup {
     let mut fields = fields_in_row(row);
     fields.retain(|field| {
-        let is_known = vm.hardware_revision.is_some() || (field.get)(vm).is_some();
-        field.change.is_some() && is_known && has_field(vm, field.item.as_str())
+        let is_known_to_node = vm.hardware_revision.is_some() || (field.get)(vm).is_some();
+        field.change.is_some() && is_known_to_node && has_field(vm, field.item.as_str())
     });
     let controls: Vec<_> =
         fields.iter().map(|field| (field.item.as_str(), &field.control)).collect();

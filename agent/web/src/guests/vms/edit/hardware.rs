@@ -68,12 +68,12 @@ pub(crate) async fn show_hardware(mut page: VmView) -> Response {
 fn all_option_rows(view: &View, vm: &VmDetails) -> Vec<Row> {
     let mut rows = option_rows(view, vm);
     let messages = view.messages();
-    let onboot = rows.iter().position(|row| row.item == HardwareItem::Onboot);
+    let after_onboot = match rows.iter().position(|row| row.item == HardwareItem::Onboot) {
+        Some(position) => position + 1,
+        None => rows.len(),
+    };
     let order = startup::render_value(view, &vm.startup);
-    rows.insert(
-        onboot.map_or(rows.len(), |position| position + 1),
-        named_row("startup", messages.vm_changes.startup, order),
-    );
+    rows.insert(after_onboot, named_row("startup", messages.vm_changes.startup, order));
     if !vm.template && vm.id.capabilities().has_failover {
         rows.push(named_row("failover", messages.failover.title, failover::render_value(view, vm)));
     }

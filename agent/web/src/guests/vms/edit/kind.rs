@@ -256,6 +256,7 @@ impl<'e> EditKind<'e> {
             }
             Self::Cdrom => {
                 let mut to = entries.parse_cd(view, vm.iso.as_deref())?;
+                // The first drive's medium goes into `iso` and `eject`, the rest into `set_cds`.
                 changes.iso = to.iso.take();
                 changes.eject = std::mem::take(&mut to.eject);
                 if to != CdOptions::default() {
@@ -345,6 +346,7 @@ fn parse_row_into(
             && let Some(current) = (field.get)(vm)
             && entries.has(name)
         {
+            // An erased value means the usual one.
             let entered = entries.text(name).unwrap_or_else(|| usual.to_owned());
             if entered != current {
                 let mut entry = Entries::default();

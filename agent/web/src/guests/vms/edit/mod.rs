@@ -81,6 +81,7 @@ async fn submit(
     }
 
     if request.changes.failover == Some(true) && !entries.is_on(failover::ACCEPT) {
+        // As above, a refusal comes before the confirmation.
         view.call(ChangeVm { dry_run: true, ..request }).await?;
         return Err(EntryError::at(failover::ACCEPT, view.messages().failover.must_accept));
     }

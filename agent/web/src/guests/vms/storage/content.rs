@@ -24,8 +24,10 @@ impl View {
         let labels = &self.messages().guest_pages;
         let mut nodes = self.visible_items(GetTree::default()).await;
         nodes.retain(|branch| {
-            let has_vms = branch.guests.iter().any(|guest| guest.is_manageable());
-            (has_vms || !branch.known) && node.is_none_or(|name| name == branch.name)
+            let may_have_vms =
+                !branch.known || branch.guests.iter().any(|guest| guest.is_manageable());
+            let is_selected = node.is_none_or(|name| name == branch.name);
+            may_have_vms && is_selected
         });
         let requests =
             Vec::from_iter(nodes.iter().map(|branch| render_rows(self, storage, branch)));

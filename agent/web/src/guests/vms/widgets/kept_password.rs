@@ -80,11 +80,12 @@ impl Entries {
             kept.pop_front();
         }
         let since = Instant::now();
-        let expiry = spawn(async {
+        let expiry_task = spawn(async {
             sleep(LIFETIME).await;
+            // Taking the lock drops the expired passwords.
             drop(kept_passwords());
         });
-        let expiry = expiry.abort_handle();
+        let expiry = expiry_task.abort_handle();
         kept.push_back(KeptPassword { token, user, password, since, expiry });
     }
 

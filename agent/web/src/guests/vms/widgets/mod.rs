@@ -209,6 +209,7 @@ impl<'f> Field<'f> {
             && let Some(own_error) = rejection.about(name)
         {
             error = Some(FieldError::at(name, own_error));
+            // `own_error` may be one of the `others`. Only the main error can go above the form.
             if rejection.field.as_deref() == Some(name) {
                 widgets.is_error_shown.set(true);
             }
