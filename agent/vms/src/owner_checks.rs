@@ -29,7 +29,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// While no VM runs, only every so many checks are made.
 const IDLE_FACTOR: u32 = 4;
 
-/// The group that has no VMs, with which the others are found.
+/// A group without VMs. Its check touches no storage, and only lists the other groups.
 const NO_GROUP: &str = "";
 
 const FROZEN_NOTICE: &str = "another node has taken over a VM that was still running on this node";
@@ -55,20 +55,21 @@ impl Vms {
         let mut tick_count = 0_u32;
         let mut guest_changes = self.0.guests.changes();
         let mut memberships = self.0.node.watch_membership();
-        let mut states = Vec::new();
+        let mut vm_states = Vec::new();
         let mut groups = BTreeMap::<String, GroupFindings>::new();
         let mut busy_groups = BTreeSet::new();
         let mut workers = FuturesUnordered::new();
         loop {
+            // The groups to check after the next event, unless its branch changes them.
             let mut due: Vec<String> = groups.keys().cloned().collect();
             if due.iter().all(|group| busy_groups.contains(group)) {
                 due.push(NO_GROUP.to_owned());
             }
 
-            let has_vms = !states.is_empty() || !groups.is_empty();
+            let has_vms = !vm_states.is_empty() || !groups.is_empty();
             tokio::select! {
                 _ = ticks.tick(), if has_vms || tick_count == 0 => {
-                    let is_idle = states.iter().all(|(_, state): &(_, State)| state.is_off())
+                    let is_idle = vm_states.iter().all(|(_, state): &(_, State)| state.is_off())
                         && groups.values().all(|findings| findings.last.is_empty());
                     if is_idle && !tick_count.is_multiple_of(IDLE_FACTOR) {
                         due.clear();
@@ -81,10 +82,10 @@ impl Vms {
                         return;
                     }
                     let current = self.libvirt_states();
-                    if current == states {
+                    if current == vm_states {
                         continue;
                     }
-                    states = current;
+                    vm_states = current;
                 }
                 Some((group, report)) = workers.next() => {
                     busy_groups.remove(&group);
@@ -118,21 +119,22 @@ impl Vms {
         };
         self.link_former_identities(&report.former_nodes).await;
 
-        let mut confirmed = Vec::new();
+        let mut stale_copies = Vec::new();
         for finding in &report.findings {
             if let OwnerFindingKind::InDoubt(node) = &finding.kind
                 && self.is_absent_elsewhere(&finding.id, node).await
             {
-                confirmed.push(finding.id.clone());
+                stale_copies.push(finding.id.clone());
             }
         }
-        if !confirmed.is_empty() {
+        if !stale_copies.is_empty() {
             // The next check shows the result. A doubt is not reported before that.
-            self.run_owner_check(&group, confirmed).await;
+            self.run_owner_check(&group, stale_copies).await;
         }
         (group, Some(report))
     }
 
+    /// Runs one worker. `confirmed` lists the VMs whose spec copies are known to be stale.
     async fn run_owner_check(&self, group: &str, confirmed: Vec<VmId>) -> Option<OwnerReport> {
         let context = self.settings_with_key().await.ok()?.context();
         let request =
@@ -147,13 +149,13 @@ impl Vms {
         }
     }
 
-    /// Returns whether the member `named`, and each other that has had the VM, is seen without it.
-    async fn is_absent_elsewhere(&self, id: &VmId, named: &str) -> bool {
+    /// Returns whether the node `owner_name`, and each other that has had the VM, is seen without it.
+    async fn is_absent_elsewhere(&self, id: &VmId, owner_name: &str) -> bool {
         let Some(membership) = self.0.node.membership() else { return false };
         let roster = membership.roster();
-        let Some(named) = roster.holder_of(named) else { return false };
+        let Some(owner) = roster.holder_of(owner_name) else { return false };
         let mut hosts = self.recorded_hosts(id);
-        hosts.insert(named.id);
+        hosts.insert(owner.id);
         hosts.retain(|host| *host != membership.me && roster.is_current(host));
         let hosts: Vec<_> = hosts.into_iter().collect();
         !hosts.is_empty() && self.presence_on(&hosts, &guest_key(id)).await == Presence::Absent
@@ -169,7 +171,8 @@ impl Vms {
         let previous = groups.entry(group).or_default();
         let mut reported = Vec::new();
         for finding in &report.findings {
-            // The others can be over by the next check, as while a storage is mounted at boot.
+            // Any other finding must show in two checks in a row, because it can be transient, as
+            // while a storage is being mounted at boot.
             let is_certain =
                 matches!(finding.kind, OwnerFindingKind::Frozen | OwnerFindingKind::GivenUp);
             if is_certain || previous.last.contains(finding) {

@@ -36,7 +36,7 @@ pub(super) async fn create_key(membership: &Membership) {
     let proposal = membership.replica.transact(Actor::agent(), wants_receipt, move |replica, _| {
         Ok::<_, Infallible>(propose_key(replica, &roster, &mut rand::rng()))
     });
-    let Ok((id, write)) = proposal.await else {
+    let Ok((key_id, write)) = proposal.await else {
         return warn!("cannot store the key for the secrets of VMs");
     };
     let Some(receipts) = write.receipts else { return };
@@ -47,7 +47,7 @@ pub(super) async fn create_key(membership: &Membership) {
         return;
     }
 
-    match commit_edits(membership, move |_, _| vec![confirmation_edit(&id)]).await {
+    match commit_edits(membership, move |_, _| vec![confirmation_edit(&key_id)]).await {
         Ok(_) => info!("created a key for the secrets of VMs"),
         Err(error) => warn!(%error, "cannot confirm the key for the secrets of VMs"),
     }

@@ -24,7 +24,7 @@ use super::worker::unexpected_outcome;
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(120));
 
 /// The number of failed attempts after which a notice is raised. A restart of libvirt takes fewer.
-const REPORTED_AFTER: u32 = 4;
+const FAILURES_BEFORE_NOTICE: u32 = 4;
 
 /// An attempt that takes this long also raises the notice. No second one starts meanwhile.
 const SLOW_ATTEMPT: Duration = Duration::from_secs(120);
@@ -74,7 +74,8 @@ impl Vms {
 
     /// Recovers now if this host has ever had VMs or images, and then on request. Never returns.
     pub async fn run_recovery(self) {
-        self.release_reservations(None).await;
+        let ended_task = None;
+        self.release_reservations(ended_task).await;
         if self.has_run_workers().await {
             self.recover(Trigger::Startup).await;
         }
@@ -119,7 +120,7 @@ impl Vms {
                 }
             } else {
                 failures_in_a_row = failures_in_a_row.saturating_add(1);
-                if failures_in_a_row >= REPORTED_AFTER {
+                if failures_in_a_row >= FAILURES_BEFORE_NOTICE {
                     self.report_problems(&mut reported, report.problems).await;
                 }
             }

@@ -318,13 +318,13 @@ fn read_networks(
 ) -> Vec<VmNetwork> {
     let documents = read_documents(replica, roster);
     let Some(host) = roster.member(me).map(Host::from_member) else { return Vec::new() };
-    let nodes = nodes_by_document(&documents);
+    let nodes_by_id = nodes_by_document(&documents);
 
     let dhcp_by_vnet = vnet_dhcp(&documents, &host);
 
     let mut networks = Vec::new();
     for (id, bridge) in bridge_names(&documents) {
-        let Some(enabled_nodes) = nodes.get(id.as_str()) else { continue };
+        let Some(enabled_nodes) = nodes_by_id.get(id.as_str()) else { continue };
         if !host.is_among(enabled_nodes.as_deref()) {
             continue;
         }

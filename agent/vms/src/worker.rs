@@ -113,10 +113,10 @@ impl Vms {
         request: VmRequest,
         mut context: VmContext,
         limit: Duration,
-        data: Option<&[u8]>,
+        upload_head: Option<&[u8]>,
     ) -> ApiResult<VmOutcome> {
         context.is_dry_run = !request.is_read_only();
-        let query = self.run_query_worker(request, context, data);
+        let query = self.run_query_worker(request, context, upload_head);
         timeout(limit, query).await.map_err(|_| self.query_timeout_error(limit))?
     }
 
@@ -124,7 +124,7 @@ impl Vms {
         &self,
         request: VmRequest,
         context: VmContext,
-        data: Option<&[u8]>,
+        upload_head: Option<&[u8]>,
     ) -> ApiResult<VmOutcome> {
         let permit = self.0.query_limits.semaphore_for(&request).acquire_owned().await;
         if request.transfers_backup() {
@@ -138,7 +138,7 @@ impl Vms {
             let _permit = permit;
             wait_for_result(events).await
         });
-        if let Some(data) = data
+        if let Some(data) = upload_head
             && input.send(data).await.is_ok()
         {
             // If the worker has ended, its result says why.

@@ -17,7 +17,8 @@ use crate::view::View;
 use crate::widgets::input::check_repeated;
 
 pub(crate) async fn show_account(view: View) -> Response {
-    render_account_page(&view, None, true).await
+    let revoke_tokens = true;
+    render_account_page(&view, None, revoke_tokens).await
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -98,9 +99,10 @@ async fn render_account_page(
             (render_panel(labels.may, &render_privileges(view, &myself)))
         }
     };
-    let page = match view.cluster_name().is_empty() {
-        true => view.render_page(&title, Width::Wide, &content),
-        false => view.page_with_sidebar(&title, "permissions", None, &content),
+    let page = if view.cluster_name().is_empty() {
+        view.render_page(&title, Width::Wide, &content)
+    } else {
+        view.page_with_sidebar(&title, "permissions", None, &content)
     };
     with_error_status(error, page)
 }

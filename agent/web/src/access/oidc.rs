@@ -18,6 +18,9 @@ use crate::view::View;
 /// them cannot grow beyond the limit for a request's headers.
 const FLOWS_MAX: usize = 4;
 
+/// The user name with which the sign-in form is refilled after an error. None was typed here.
+const NO_USER_NAME: &str = "";
+
 /// Redirects the browser to the provider, and stores the new flow in a cookie.
 pub(crate) async fn begin_flow(
     view: View,
@@ -40,7 +43,7 @@ pub(crate) async fn begin_flow(
             let cookie = flow_cookie(slot, &flow.to_cookie(), FLOW_LIFETIME);
             ([(SET_COOKIE, cookie)], Redirect::to(&url)).into_response()
         }
-        Err(why) => finish_sign_in(&as_sign_in_page(view), &redirect, "", Err(why)),
+        Err(why) => finish_sign_in(&as_sign_in_page(view), &redirect, NO_USER_NAME, Err(why)),
     }
 }
 
@@ -59,7 +62,7 @@ pub(crate) async fn finish_flow(
 
     let result = Box::pin(view.agent.sign_in().by_callback(&flow, &callback, client)).await;
     let mut response =
-        finish_sign_in(&view, &SignInRedirect::from_target(Some(flow.to)), "", result);
+        finish_sign_in(&view, &SignInRedirect::from_target(Some(flow.to)), NO_USER_NAME, result);
     response.headers_mut().append(SET_COOKIE, flow_cookie(slot, "", Duration::ZERO));
     response
 }
@@ -84,7 +87,12 @@ fn find_flow(
 fn refuse_unknown_flow(view: &View) -> Response {
     let why = "this sign-in has expired, or was begun in another browser or under another \
                address: sign in again";
-    finish_sign_in(view, &SignInRedirect::default(), "", Err(SignInError::Barred(why.to_owned())))
+    finish_sign_in(
+        view,
+        &SignInRedirect::default(),
+        NO_USER_NAME,
+        Err(SignInError::Barred(why.to_owned())),
+    )
 }
 
 fn free_or_oldest_slot(headers: &HeaderMap) -> usize {

@@ -77,7 +77,7 @@ pub(crate) async fn sign_in(view: View, Form(submitted): Form<SignInForm>) -> Re
     let redirect = SignInRedirect { to: submitted.to };
     // A request over the Unix socket is already authenticated, and has no browser to store a
     // session cookie.
-    let Some(from) = &view.request_context.from else {
+    let Some(client) = &view.request_context.from else {
         return Redirect::to(redirect.safe_target_path()).into_response();
     };
     let user_name = qualified_name(submitted.name.as_deref().unwrap_or_default(), &submitted.realm);
@@ -90,10 +90,10 @@ pub(crate) async fn sign_in(view: View, Form(submitted): Form<SignInForm>) -> Re
             // Accept the whole sign-in link as well as the bare secret, which is the part after
             // `#`.
             let secret = link.rsplit('#').next().unwrap_or_default();
-            view.agent.sign_in().by_link(secret, from)
+            view.agent.sign_in().by_link(secret, client)
         }
         (None, Some(_), Some(password)) => {
-            view.agent.sign_in().by_password(&user_name, password, code.as_deref(), from).await
+            view.agent.sign_in().by_password(&user_name, password, code.as_deref(), client).await
         }
         _ => return render_sign_in_page(&view, &redirect, &user_name, None),
     };
@@ -103,10 +103,11 @@ pub(crate) async fn sign_in(view: View, Form(submitted): Form<SignInForm>) -> Re
 /// Appends the selected realm to a name, unless the user has typed it.
 fn qualified_name(name: &str, realm: &str) -> String {
     let suffix = format!("@{realm}");
-    match realm.is_empty() || name.is_empty() || name.trim().to_lowercase().ends_with(&suffix) {
-        true => name.to_owned(),
-        false => name.trim().to_owned() + &suffix,
+    let is_qualified = name.trim().to_lowercase().ends_with(&suffix);
+    if realm.is_empty() || name.is_empty() || is_qualified {
+        return name.to_owned();
     }
+    name.trim().to_owned() + &suffix
 }
 
 /// Stores the session and redirects, or shows the form again with the error.
@@ -184,7 +185,7 @@ fn render_sign_in_page(
 ) -> Response {
     let labels = &view.messages().sign_in;
     let (node, datacenter) = view.agent.names();
-    let is_alone = datacenter.is_none();
+    let is_standalone = datacenter.is_none();
     let link = html! {
         input.mono #link name="link" required autocomplete="off" spellcheck="false";
     };
@@ -212,15 +213,15 @@ fn render_sign_in_page(
             }
             // A standalone node has no users and thus no passwords. A cluster member always shows
             // the form, so that it does not reveal whether users exist.
-            @if !is_alone { (render_password_form(view, redirect, user_name)) }
+            @if !is_standalone { (render_password_form(view, redirect, user_name)) }
             form.panel method="post" action="/sign-in" {
-                @if !is_alone { header data-without-link { h2 { (labels.without) } } }
+                @if !is_standalone { header data-without-link { h2 { (labels.without) } } }
                 div.body {
                     input type="hidden" name="to" value=(redirect.safe_target_path());
-                    p.soft data-without-link { (if is_alone { labels.run_alone } else { labels.run_this }) }
+                    p.soft data-without-link { (if is_standalone { labels.run_alone } else { labels.run_this }) }
                     div.cmd data-without-link { code { "peerage ui" } }
                     (render_field("link", labels.link, labels.link_help, &link))
-                    button.btn.(if is_alone { "primary" } else { "" }) { (labels.by_link) }
+                    button.btn.(if is_standalone { "primary" } else { "" }) { (labels.by_link) }
                 }
             }
         }
@@ -252,14 +253,18 @@ fn render_password_form(view: &View, redirect: &SignInRedirect, user_name: &str)
     let labels = &view.messages().sign_in;
     let access = view.agent.sign_in().rights().policy().access;
     // A name such as `ada@corp` is shown as the login `ada`, with its directory selected.
-    let mut directories =
-        access.realms().all().filter(|realm| realm.is_in_use() && realm.kind.is_directory());
-    let (login, realm) = directories
-        .find_map(|realm| Some((realm.login_in(user_name)?, realm.name.as_str())))
-        .unzip();
-    let user_name = login.unwrap_or(user_name);
-    let name =
-        html! { input #name name="name" value=(user_name) required autocomplete="username"; };
+    let mut login = user_name;
+    let mut selected_realm = None;
+    for realm in
+        access.realms().all().filter(|realm| realm.is_in_use() && realm.kind.is_directory())
+    {
+        if let Some(login_in_realm) = realm.login_in(user_name) {
+            login = login_in_realm;
+            selected_realm = Some(realm.name.as_str());
+            break;
+        }
+    }
+    let name = html! { input #name name="name" value=(login) required autocomplete="username"; };
     let password = html! {
         input #password name="password" type="password" required autocomplete="current-password";
     };
@@ -273,7 +278,7 @@ fn render_password_form(view: &View, redirect: &SignInRedirect, user_name: &str)
                 input type="hidden" name="to" value=(redirect.safe_target_path());
                 (render_field("name", labels.user, "", &name))
                 (render_field("password", labels.password, "", &password))
-                (render_realm_choice(view, access.realms(), realm))
+                (render_realm_choice(view, access.realms(), selected_realm))
                 (render_field("code", labels.code, labels.code_help, &code))
                 button.btn.primary { (labels.title) }
             }

@@ -17,8 +17,10 @@ pub(crate) const PATH: &str = "/account/codes";
 #[serde(default)]
 pub(crate) struct TotpForm {
     key: Option<String>,
+    /// What the QR code encodes, to show it again after an error.
     url: String,
     code: String,
+    /// The user's password.
     current: String,
 }
 
@@ -45,7 +47,7 @@ pub(crate) async fn enable_or_disable_totp(
     };
     match (view.call(request).await, key) {
         (Ok(_), None) => Redirect::to("/account").into_response(),
-        (Ok(set), Some(_)) => render_recovery_codes_page(&view, &set),
+        (Ok(status), Some(_)) => render_recovery_codes_page(&view, &status),
         // Enabling TOTP failed. Show the same key again, because the user has already added it to
         // the authenticator app.
         (Err(error), Some(key)) => render_enrollment_page(&view, &key, &url, Some(&error)),
@@ -109,11 +111,11 @@ fn render_enrollment_page(view: &View, key: &str, url: &str, error: Option<&ApiE
 }
 
 /// Renders the recovery codes, which are shown only once.
-fn render_recovery_codes_page(view: &View, set: &TotpStatus) -> Response {
+fn render_recovery_codes_page(view: &View, status: &TotpStatus) -> Response {
     let labels = &view.messages().account;
     let codes = html! {
         p { (labels.recovery) }
-        pre.mono #recovery { (set.recovery.join("\n")) }
+        pre.mono #recovery { (status.recovery.join("\n")) }
         div.acts.first { (view.render_copy_button("recovery")) }
         p { a.btn href="/account" { (labels.have_them) } }
     };
@@ -135,10 +137,10 @@ pub(crate) fn render_totp_panel(view: &View, myself: &CallerInfo) -> Markup {
                     div.body { p { (labels.without_codes) } }
                     div.foot { a.btn href=(PATH) { (labels.take_up) } }
                 }
-                Some(left) => {
+                Some(recovery_codes_left) => {
                     form method="post" action=(PATH) {
                         div.body {
-                            p { ((labels.with_codes)(left)) }
+                            p { ((labels.with_codes)(recovery_codes_left)) }
                             div.fields.two { (render_code_field(view, labels.any_code)) (render_current_password_field(view)) }
                         }
                         div.foot { button.btn.danger { (labels.give_up) } }

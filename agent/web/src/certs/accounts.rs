@@ -13,6 +13,7 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_certs_proto::open_directories;
 use serde::Deserialize;
 
+use super::list::ALL_CERTS;
 use super::status::{render_error_paragraph, render_relative_time};
 use super::{
     ACCOUNTS, CERTS, item_path, modify_privilege, render_certs_tab, render_confirmation,
@@ -74,6 +75,7 @@ pub(super) async fn add_account(view: View, Form(submitted): Form<AcmeAccountFor
     };
     match view.call(request).await {
         Ok(_) => Redirect::to(ACCOUNTS).into_response(),
+        // The CA's terms have not been accepted yet. The message has their URL.
         Err(error) if error.code == ErrorCode::NeedsForce => {
             render_account_form(&view, &submitted, Some(&error.message), None)
         }
@@ -146,7 +148,7 @@ async fn render_accounts_page(view: &View, error: Option<&ApiError>) -> Response
     view.sort_rows(&mut accounts, |account, column| {
         Some(SortKey::text(if column == "directory" { &account.directory } else { &account.name }))
     });
-    let denial = view.render_denied_notice(modify_privilege(""));
+    let denial = view.render_denied_notice(modify_privilege(ALL_CERTS));
     let columns = [
         Column::new("name", labels.name),
         Column::new("directory", labels.directory),
@@ -224,7 +226,7 @@ fn render_account_panel(view: &View, account: &AcmeAccount) -> Markup {
                     }
                 }
             }
-            @if view.is_allowed(modify_privilege("")) {
+            @if view.is_allowed(modify_privilege(ALL_CERTS)) {
                 form.foot method="post" action={ (path) "/update" } {
                     @if account.state == AccountState::Valid {
                         div.query { input name="contact" value=(contact) placeholder=(labels.contact) aria-label=(labels.contact); }
@@ -247,22 +249,23 @@ fn render_account_form(
     rejection: Option<&ApiError>,
 ) -> Response {
     let labels = &view.messages().certs;
-    let directory = if submitted.directory == CUSTOM { "custom" } else { "directory" };
+    let directory_input = if submitted.directory == CUSTOM { "custom" } else { "directory" };
     let inputs = [
         ("name", "name"),
         ("contact", "contact"),
-        ("directory", directory),
+        ("directory", directory_input),
         ("eab_kid", "eab_kid"),
         ("eab-kid", "eab_kid"),
         ("ca", "ca"),
     ];
     let located = rejection.map(|error| FieldError::locate(error, &inputs));
     let error = located.as_ref();
-    let is_open = !submitted.eab_kid.is_empty()
+    let shows_advanced = !submitted.eab_kid.is_empty()
         || !submitted.ca.is_empty()
         || ["eab_kid", "ca"].iter().any(|field| FieldError::is_about(error, field));
     // At `ca`, this code means an untrusted server. Any other is about the text in the field.
-    let is_failure = rejection.is_some_and(|rejection| rejection.code == ErrorCode::Failed);
+    let is_untrusted_server =
+        rejection.is_some_and(|rejection| rejection.code == ErrorCode::Failed);
     let directories = html! {
         select #directory name="directory" {
             @for name in open_directories() { option value=(name) selected[submitted.directory == name] { (directory_title(name)) } }
@@ -279,7 +282,7 @@ fn render_account_form(
                 (render_field("directory", labels.directory, "", &directories))
                 div.if-custom { (Input::new("custom", labels.custom_directory, &submitted.custom).help(labels.custom_directory_help).render(view, error)) }
             }
-            details.advanced open[is_open] {
+            details.advanced open[shows_advanced] {
                 summary { b { (labels.more_fields) } " " small { (labels.binding) } }
                 div.body.fields.two {
                     (Input::new("eab_kid", labels.eab_kid, &submitted.eab_kid).render(view, error))
@@ -287,7 +290,7 @@ fn render_account_form(
                     (render_field("ca", labels.roots, "", &html! {
                         @let is_invalid = FieldError::is_about(error, "ca");
                         textarea #ca name="ca" rows="4" spellcheck="false" autofocus[is_invalid] aria-invalid=[is_invalid.then_some("true")] { (submitted.ca) }
-                        @if is_invalid && is_failure {
+                        @if is_invalid && is_untrusted_server {
                             p.err role="alert" { i.g.fail aria-hidden="true" {} (labels.untrusted_ca) }
                         } @else {
                             (FieldError::render_at(view, error, "ca", "ca"))

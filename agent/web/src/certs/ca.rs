@@ -8,6 +8,7 @@ use peerage_api::certs::{Ca, GetCa, InitCa, RotateCa};
 use peerage_api::{ApiError, ErrorCode};
 use serde::Deserialize;
 
+use super::list::ALL_CERTS;
 use super::status::render_relative_time;
 use super::{CA, modify_privilege, render_certs_tab, render_confirmation, split_values};
 use crate::page::{render_checkbox, render_field, try_page};
@@ -54,10 +55,10 @@ pub(super) async fn run_ca_action(view: View, Form(submitted): Form<CaForm>) -> 
 
 pub(super) async fn show_finish_rotation_confirmation(view: View) -> Response {
     let labels = &view.messages().certs;
-    let behind = view.call(GetCa {}).await.map(|ca| ca.behind).unwrap_or_default();
+    let nodes_behind = view.call(GetCa {}).await.map(|ca| ca.behind).unwrap_or_default();
     let explanation = html! {
         p { (labels.finish_means) }
-        @if !behind.is_empty() { (render_checkbox("force", labels.force, &behind.join(", "), false)) }
+        @if !nodes_behind.is_empty() { (render_checkbox("force", labels.force, &nodes_behind.join(", "), false)) }
         input type="hidden" name="deed" value="finish";
     };
     render_confirmation(&view, labels.finish, &explanation, CA, CA)
@@ -104,7 +105,7 @@ async fn render_ca_page(view: &View, submitted: &CaForm, error: Option<&ApiError
 
 fn render_create_ca_form(view: &View, submitted: &CaForm) -> Markup {
     let labels = &view.messages().certs;
-    let denial = view.render_denied_notice(modify_privilege(""));
+    let denial = view.render_denied_notice(modify_privilege(ALL_CERTS));
     html! {
         form.panel.page-narrow method="post" action=(CA) {
             header { h2 { (labels.no_ca) } }
@@ -144,7 +145,7 @@ fn render_roots_panel(view: &View, ca: &Ca) -> Markup {
 
 fn render_rotation_form(view: &View, ca: &Ca, submitted: &CaForm) -> Markup {
     let labels = &view.messages().certs;
-    let denial = view.render_denied_notice(modify_privilege(""));
+    let denial = view.render_denied_notice(modify_privilege(ALL_CERTS));
     let is_rotating = ca.awaits_finish();
     html! {
         form.panel.w5 method="post" action=(CA) {

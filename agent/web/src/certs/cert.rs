@@ -111,17 +111,19 @@ fn render_revocation_fields(view: &View, cert: &Cert) -> Markup {
 async fn render_cert_page(
     view: &View,
     name: String,
-    on: &str,
+    selected_node: &str,
     error: Option<&ApiError>,
 ) -> Response {
     let cert = match view.call(GetCert { name }).await {
         Ok(cert) => cert,
         Err(missing) => return view.render_error_page(error.unwrap_or(&missing)),
     };
-    let chosen = cert.instances.iter().find(|instance| instance.node.as_deref() == Some(on));
+    let chosen =
+        cert.instances.iter().find(|instance| instance.node.as_deref() == Some(selected_node));
     let shown = chosen.or(cert.instances.first());
     let denial = view.render_denied_notice(modify_privilege(&cert.name));
-    let is_shown_at_step = shown
+    // The order panel shows an instance's error at its next step, so it is not repeated on top.
+    let is_error_shown_at_step = shown
         .is_some_and(|instance| instance.why == cert.why && instance.step < Some(Step::Deployed));
     let content = html! {
         (render_breadcrumbs(view))
@@ -135,7 +137,7 @@ async fn render_cert_page(
         div.stack {
             @if let Some(error) = error {
                 (view.render_error(error))
-            } @else if cert.why.is_some() && !is_shown_at_step {
+            } @else if cert.why.is_some() && !is_error_shown_at_step {
                 (render_warning(html! { (render_error_paragraph(view, cert.why.as_deref())) }))
             }
             @if let Some(instance) = shown {
@@ -152,9 +154,11 @@ async fn render_cert_page(
 fn render_action_buttons(view: &View, cert: &Cert) -> Markup {
     let labels = &view.messages().certs;
     let path = item_path(CERTS, &cert.name);
+    // States sort from the worst to the best. `Waiting` is the last one before `Ordering`.
+    let can_order = cert.state <= CertState::Waiting;
     html! {
         div.acts {
-            @if cert.state <= CertState::Waiting {
+            @if can_order {
                 form #order method="post" action={ (path) "/order" } { button.btn.primary { (labels.order) } }
             } @else if cert.state == CertState::Valid && string_field(cert, "type") != Some("manual") {
                 form #renew method="post" action={ (path) "/renew" } { button.btn { (labels.renew) } }
@@ -215,7 +219,7 @@ fn render_nodes_panel(view: &View, cert: &Cert) -> Markup {
     for instance in &cert.instances {
         rows.extend(instance.deployments.iter().map(|deployment| (instance, deployment)));
     }
-    rows.sort_by_key(|&(instance, on)| (on.done, instance.state, &on.node));
+    rows.sort_by_key(|&(instance, deployment)| (deployment.done, instance.state, &deployment.node));
     html! {
         section.panel #served {
             header { h2 { (labels.served_by) } span.age { (describe_use(view, cert)) } }
@@ -223,21 +227,21 @@ fn render_nodes_panel(view: &View, cert: &Cert) -> Markup {
             table.cards {
                 thead { tr { th { (labels.node) } th { (labels.state) } th { (labels.serial) } } }
                 tbody data-calm {
-                    @for (instance, on) in rows.iter().take(NODES_MAX) {
+                    @for (instance, deployment) in rows.iter().take(NODES_MAX) {
                         @let is_per_node = instance.node.is_some();
-                        tr data-key=(on.node) {
+                        tr data-key=(deployment.node) {
                             td.lead-c {
-                                @if is_per_node { a href={ (item_path(CERTS, &cert.name)) "?on=" (on.node) } { b { (on.node) } } }
-                                @else { b { (on.node) } }
+                                @if is_per_node { a href={ (item_path(CERTS, &cert.name)) "?on=" (deployment.node) } { b { (deployment.node) } } }
+                                @else { b { (deployment.node) } }
                             }
                             td {
-                                @if on.done && !is_per_node && !cert.is_unused() { span.s.pass { (labels.deployed) } }
+                                @if deployment.done && !is_per_node && !cert.is_unused() { span.s.pass { (labels.deployed) } }
                                 @else { (render_state_badge(view, instance.state)) }
                             }
-                            td data-th=(labels.serial) { code.break { (on.serial.as_deref().unwrap_or_default()) } }
+                            td data-th=(labels.serial) { code.break { (deployment.serial.as_deref().unwrap_or_default()) } }
                         }
-                        @if on.fault.is_some() {
-                            tr.note data-key={ (on.node) "/note" } { td colspan="3" { (render_error_paragraph(view, on.fault.as_deref())) } }
+                        @if deployment.fault.is_some() {
+                            tr.note data-key={ (deployment.node) "/note" } { td colspan="3" { (render_error_paragraph(view, deployment.fault.as_deref())) } }
                         }
                     }
                 }

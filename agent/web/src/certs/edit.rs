@@ -9,6 +9,7 @@ use peerage_api::certs::{
 };
 use peerage_certs_proto::CERTS as ROOT;
 
+use super::list::ALL_CERTS;
 use super::status::render_error_paragraph;
 use super::{ACCOUNTS, CA, CERTS, CertEditQuery, PLUGINS, item_path, modify_privilege, section_of};
 use crate::menu::Page;
@@ -20,11 +21,12 @@ pub(super) const PATH: &str = "/edit-cert";
 pub(super) async fn show_cert_form(view: View, Query(subject): Query<CertEditQuery>) -> Response {
     let draft = match subject.name {
         None => {
-            let kind = subject.kind.as_deref().filter(|kind| *kind == "internal").unwrap_or("acme");
+            let kind =
+                if subject.kind.as_deref() == Some("internal") { "internal" } else { "acme" };
             // Only a user who manages all certificates may replace that of the web UI.
-            let may_replace_web = view.is_allowed(modify_privilege(""));
-            let web = may_replace_web.then(|| ("web".to_owned(), "true".to_owned()));
-            Draft::blank(section_of(ROOT), Some(kind), web.as_slice())
+            let may_replace_web = view.is_allowed(modify_privilege(ALL_CERTS));
+            let preset_field = may_replace_web.then(|| ("web".to_owned(), "true".to_owned()));
+            Draft::blank(section_of(ROOT), Some(kind), preset_field.as_slice())
         }
         Some(name) => match view.call(GetCert { name }).await {
             Ok(cert) => Draft::editing(section_of(ROOT), &cert.name, &cert.fields),
@@ -54,14 +56,15 @@ pub(super) async fn handle_cert_form(
 
     let mut fields = changes.set.clone();
     let unset = changes.unset.clone();
+    // If someone else has written one of the changed fields meanwhile, the user reviews again.
     let outcome = if button == Button::Save && !draft.has_overtaken(&changes, &current) {
         let saved = view.call(SetCert { name, fields, unset }).await;
         saved.map(|cert| Redirect::to(&item_path(CERTS, &cert.name)).into_response())
     } else {
         fields.extend(unset.into_iter().map(|field| (field, serde_json::Value::Null)));
         view.call(PlanCert { name, fields, count: None }).await.map(|plan| {
-            let changes = render_changes(&view, &mut draft, &changes, &current);
-            let review = render_plan_panel(&view, &changes, &plan);
+            let rendered_changes = render_changes(&view, &mut draft, &changes, &current);
+            let review = render_plan_panel(&view, &rendered_changes, &plan);
             page.render_around(&view, &draft, FormStep::Review, &review)
         })
     };
@@ -76,7 +79,7 @@ async fn form_page(view: &View, draft: &Draft) -> FormPage {
     let labels = &view.messages().certs;
     let mut page = FormPage::new(Page::Certs, PATH, CERTS);
     let lacking = match draft.type_name {
-        _ if !view.is_allowed(modify_privilege("")) => None,
+        _ if !view.is_allowed(modify_privilege(ALL_CERTS)) => None,
         Some("acme") if view.visible_items(ListAccounts {}).await.is_empty() => {
             Some((labels.needs_account, ACCOUNTS, labels.accounts))
         }
@@ -88,23 +91,23 @@ async fn form_page(view: &View, draft: &Draft) -> FormPage {
         }
         _ => None,
     };
-    if let Some((why, path, step)) = lacking {
-        page.notices = html! { div.notice.warned { i.g.warn aria-hidden="true" {} div { p { (why) } p { a href=(path) { (step) } } } } };
+    if let Some((why, path, link_text)) = lacking {
+        page.notices = html! { div.notice.warned { i.g.warn aria-hidden="true" {} div { p { (why) } p { a href=(path) { (link_text) } } } } };
     }
     page
 }
 
 fn render_plan_panel(view: &View, changes: &Markup, plan: &Plan) -> Markup {
     let labels = &view.messages().certs;
-    let is_slow = plan.seconds > 0;
+    let is_rate_limited = plan.seconds > 0;
     html! {
         form.panel method="post" action=(PATH) {
             header { h2 { (labels.plan) } span.tag { (labels.nothing_sent) } }
             div.body {
                 ul.plan {
-                    li.(if is_slow { "bad-plan" } else { "good-plan" }) {
-                        h3 { span.s.(if is_slow { "warn" } else { "pass" }) { ((labels.to_order)(plan.orders, plan.certificates)) } }
-                        p.big-n { @if is_slow { (view.format_duration(plan.seconds)) } @else { (labels.at_once) } }
+                    li.(if is_rate_limited { "bad-plan" } else { "good-plan" }) {
+                        h3 { span.s.(if is_rate_limited { "warn" } else { "pass" }) { ((labels.to_order)(plan.orders, plan.certificates)) } }
+                        p.big-n { @if is_rate_limited { (view.format_duration(plan.seconds)) } @else { (labels.at_once) } }
                         p { @if plan.certificates > 1 { (labels.one_of_them) } code.break { (plan.example.join(", ")) } }
                     }
                     @if plan.cheaper.is_some() {

@@ -22,6 +22,9 @@ use crate::widgets::filter::Filter;
 use crate::widgets::table::{Column, SortKey};
 use crate::widgets::value::truncate;
 
+/// The name that stands for all certificates in a privilege, with accounts, plugins and the CA.
+pub(super) const ALL_CERTS: &str = "";
+
 /// The keys that the filter supports.
 const KEYS: [&str; 4] = ["state", "type", "account", "plugin"];
 
@@ -58,6 +61,7 @@ impl CertAlerts {
         let look_at = view.messages().summary.look_at;
         let mut urgent: Vec<_> =
             certs.iter().filter(|cert| cert.state.needs_attention() || cert.ends_soon).collect();
+        // States sort from the worst to the best.
         urgent.sort_by_key(|cert| cert.state);
         let items = html! {
             @if let Some(rotation) = &rotation {
@@ -109,7 +113,7 @@ pub(super) async fn show_cert_list(view: View, Query(query): Query<CertListQuery
         section.panel #all {
             @if certs.is_empty() {
                 div.nil {
-                    @if !view.is_allowed(Privilege::CertAudit.on(Resource::Cert(""))) { h2 { (view.messages().settings.none_visible) } }
+                    @if !view.is_allowed(Privilege::CertAudit.on(Resource::Cert(ALL_CERTS))) { h2 { (view.messages().settings.none_visible) } }
                     @else { h2 { (labels.no_certs) } p { (with_inline_code(labels.no_certs_how)) } }
                 }
             } @else {

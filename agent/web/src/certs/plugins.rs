@@ -8,6 +8,7 @@ use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_certs_proto::{DnsProvider, PLUGINS as ROOT};
 
+use super::list::ALL_CERTS;
 use super::provider::{self, find_plugin};
 use super::status::render_preflight_results;
 use super::{
@@ -39,7 +40,7 @@ pub(super) async fn test_plugin(
     let labels = &view.messages().certs;
     let domain = submitted.domain.trim();
     let test = view.call(TestPlugin { name: name.clone(), domain: domain.to_owned() }).await;
-    let result = html! {
+    let test_result = html! {
         @if let Ok(test) = &test {
             @if test.passed {
                 div.notice.good role="status" { i.g.pass aria-hidden="true" {} div { p { ((labels.proves)(&name, domain)) } } }
@@ -49,7 +50,7 @@ pub(super) async fn test_plugin(
             (render_preflight_results(&view, &test.findings))
         }
     };
-    render_plugins_page(&view, test.as_ref().err(), &result).await
+    render_plugins_page(&view, test.as_ref().err(), &test_result).await
 }
 
 pub(super) async fn show_plugin_form(view: View, Query(subject): Query<CertEditQuery>) -> Response {
@@ -86,8 +87,10 @@ pub(super) async fn save_plugin(view: View, Form(pairs): Form<Vec<(String, Strin
     if !errors.is_empty() {
         return page.render(&view, &draft, &errors).await;
     }
+    // If someone else has written one of the changed fields meanwhile, the user reviews first.
     if button == Button::Review || draft.has_overtaken(&changes, &current) {
-        let review = render_review(&view, FORM, &mut draft, &changes, &current, false);
+        let offers_trial = false;
+        let review = render_review(&view, FORM, &mut draft, &changes, &current, offers_trial);
         return page.render_around(&view, &draft, FormStep::Review, &review);
     }
 
@@ -117,14 +120,18 @@ pub(super) async fn remove_plugin(view: View, Path(name): Path<String>) -> Respo
     render_plugins_page(&view, Some(&error), &Markup::default()).await
 }
 
-async fn render_plugins_page(view: &View, error: Option<&ApiError>, result: &Markup) -> Response {
+async fn render_plugins_page(
+    view: &View,
+    error: Option<&ApiError>,
+    test_result: &Markup,
+) -> Response {
     let mut plugins = view.visible_items(ListPlugins {}).await;
     let labels = &view.messages().certs;
     view.sort_rows(&mut plugins, |plugin, column| {
         let text = if column == "type" { describe_type(view, plugin) } else { &plugin.name };
         Some(SortKey::text(text))
     });
-    let denial = view.render_denied_notice(modify_privilege(""));
+    let denial = view.render_denied_notice(modify_privilege(ALL_CERTS));
     let columns = [
         Column::new("name", labels.name),
         Column::new("type", labels.kind),
@@ -133,7 +140,7 @@ async fn render_plugins_page(view: &View, error: Option<&ApiError>, result: &Mar
         Column::actions(view),
     ];
     let content = html! {
-        (result)
+        (test_result)
         section.panel {
             @if plugins.is_empty() {
                 div.nil { h2 { (labels.no_plugins) } p { (labels.no_plugins_how) } }

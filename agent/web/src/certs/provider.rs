@@ -23,6 +23,7 @@ struct ProviderForm {
     provider: DnsProvider,
     name: String,
     is_new: bool,
+    /// The credentials, by the name of the provider's variable.
     data: BTreeMap<String, String>,
 }
 
@@ -44,7 +45,9 @@ pub(super) async fn save_provider(
     Form(mut data): Form<BTreeMap<String, String>>,
 ) -> Response {
     let Some(provider) = DnsProvider::from_name(&provider) else { return unknown_provider(&view) };
-    data.values_mut().for_each(|value| *value = value.trim().to_owned());
+    for value in data.values_mut() {
+        *value = value.trim().to_owned();
+    }
     let name = data.remove("name").unwrap_or_default();
     let is_new = data.contains_key("new");
     data.retain(|field, value| is_provider_variable(field) && !value.is_empty());
@@ -102,7 +105,10 @@ impl ProviderForm {
         let (usual, rare): (Vec<_>, Vec<_>) = variables
             .iter()
             .enumerate()
-            .partition(|(at, variable)| *at == 0 || variable.is_required);
+            .partition(|(index, variable)| *index == 0 || variable.is_required);
+        let shows_rare = rare.iter().any(|(_, variable)| {
+            self.data.contains_key(variable.name) || FieldError::is_about(error, variable.name)
+        });
         let content = html! {
             (FieldError::render_general(view, error))
             form.panel #draft method="post" action={ (FORM) "/" (self.provider.name()) } {
@@ -112,7 +118,7 @@ impl ProviderForm {
                     @for (_, variable) in usual { (self.render_input(view, variable, error)) }
                 }
                 @if !rare.is_empty() {
-                    details open[rare.iter().any(|(_, variable)| self.data.contains_key(variable.name) || FieldError::is_about(error, variable.name))] {
+                    details open[shows_rare] {
                         summary.foot { (labels.more_fields) }
                         div.body.fields.two { @for (_, variable) in rare { (self.render_input(view, variable, error)) } }
                     }

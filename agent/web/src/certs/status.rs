@@ -73,6 +73,7 @@ pub(super) fn render_order_steps(view: &View, cert: &Cert, instance: &CertInstan
         Some("acme") => &Step::ALL,
         _ => &[Step::Key, Step::Issued, Step::Deployed],
     };
+    // `instance.step` is the last completed step. `None`, before the first, sorts below them all.
     let next = steps.iter().copied().find(|step| Some(*step) > instance.step);
     html! {
         ol.checks #steps aria-live="polite" {

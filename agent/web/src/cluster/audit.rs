@@ -63,7 +63,8 @@ pub(crate) async fn revert_node_changes(
     let since = try_page!(view, query.parse_since());
     // The impact is the difference that the revert makes, so read the settings before and after it.
     let before = read_states(&view, None).await;
-    let outcome = view.call(revert_request(&node, since, false)).await;
+    let is_dry_run = false;
+    let outcome = view.call(revert_request(&node, since, is_dry_run)).await;
     let request = ListImpact::between(&before, &read_states(&view, None).await);
     let impact = render_impact(&view, request).await;
     let outcome = match outcome {
@@ -104,7 +105,8 @@ async fn render_audit_page(
     // Convert the start time to an absolute one, which the revert form submits. The revert then
     // covers the same changes as the page.
     let since = Since::At(since.ms(view.agent.now_ms()));
-    let dry_run = view.call(revert_request(&member.id, since, true)).await;
+    let is_dry_run = true;
+    let dry_run = view.call(revert_request(&member.id, since, is_dry_run)).await;
     let labels = &view.messages().audit;
     let title = (labels.title)(&member.name);
     let content = html! {

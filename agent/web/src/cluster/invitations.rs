@@ -33,8 +33,8 @@ const JOINED_MAX: usize = 5;
 /// Number of submitted forms that are remembered.
 const SUBMITTED_MAX: usize = 64;
 
-/// Returns the recently submitted forms and the IDs of their invitations. A browser sends the form
-/// again when its response is reloaded.
+/// Returns the `once` numbers of recent forms, with the IDs of their invitations. A browser sends
+/// the form again when its response is reloaded.
 fn submitted_forms() -> MutexGuard<'static, VecDeque<(u128, String)>> {
     static SUBMITTED: Mutex<VecDeque<(u128, String)>> = Mutex::new(VecDeque::new());
     SUBMITTED.lock().unwrap_or_else(PoisonError::into_inner)
@@ -51,7 +51,9 @@ pub(crate) struct InviteForm {
     ttl: String,
     uses: String,
     names: String,
+    /// Whether the issuer must confirm each admission.
     strict: Option<bool>,
+    /// Whether the secret is shown separately, as a password, and left out of the join string.
     apart: Option<bool>,
     /// A random number in hex, which identifies this submission, so that a repeat is detected.
     once: String,
@@ -100,7 +102,7 @@ pub(crate) async fn create_invitation(view: View, Form(form): Form<InviteForm>) 
                 forms.push_front((once, created.id.clone()));
                 forms.truncate(SUBMITTED_MAX);
             }
-            // The string cannot be fetched again, so updates come from a page that leaves it out.
+            // The join string cannot be fetched again, so updates come from a page without it.
             view.refresh_url.get_or_init(|| format!("{PATH}?created={}", created.id));
             render_invitations_page(&view, &form, Some(&created), None).await
         }
@@ -139,13 +141,13 @@ async fn render_invitations_page(
     let labels = &view.messages().invitations;
     let created_id =
         created.map(|invite| invite.id.clone()).or_else(|| view.query_value("created"));
-    let followed = invites.iter().find(|invite| Some(&invite.id) == created_id.as_ref());
+    let created_invite = invites.iter().find(|invite| Some(&invite.id) == created_id.as_ref());
     let content = html! {
         p.crumb { a href=(Page::Cluster.path()) { (Page::Cluster.label(view.language)) } }
         header.head { div { h1 { (labels.title) } p.lead { (labels.lead) } } }
         div.stack {
             (FieldError::render_general(view, error))
-            @if let Some(invite) = followed {
+            @if let Some(invite) = created_invite {
                 (render_progress(view, invite))
                 div #created data-keep {
                     @match created {
@@ -156,7 +158,7 @@ async fn render_invitations_page(
             }
             @match view.render_denied_notice(Privilege::MemberInvite.on(Resource::Root)) {
                 Some(why) => (why),
-                None if followed.is_some() => (render_dialog(view)),
+                None if created_invite.is_some() => (render_dialog(view)),
                 None => form.panel method="post" action=(PATH) {
                     header { h2 { (labels.new) } }
                     div.body { (render_invite_fields(view, form, error)) }

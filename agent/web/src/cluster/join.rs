@@ -54,7 +54,7 @@ enum JoinCheckOutcome {
 struct JoinFailure {
     error: ApiError,
     /// Whether the addresses chosen in the form were saved on this node although the join failed.
-    has_addresses: bool,
+    has_saved_addresses: bool,
 }
 
 impl JoinForm {
@@ -79,14 +79,14 @@ impl JoinForm {
     /// Returns a localized validation error for the form, if there is one.
     fn validation_error(&self, view: &View, inspection: &Inspection) -> Option<&'static str> {
         let labels = &view.messages().join;
-        match &self.password {
-            Some(password)
-                if !inspection.secret && !token_input::password_matches(&self.token, password) =>
-            {
-                Some(labels.wrong_password)
-            }
-            _ => self.addresses.are_all_unchecked().then_some(labels.no_address),
+        let token_has_secret = inspection.secret;
+        if let Some(password) = &self.password
+            && !token_has_secret
+            && !token_input::password_matches(&self.token, password)
+        {
+            return Some(labels.wrong_password);
         }
+        self.addresses.are_all_unchecked().then_some(labels.no_address)
     }
 }
 
@@ -113,9 +113,11 @@ pub(crate) async fn handle_join_form(
             Err(why) => failure = Some(why),
         }
     }
+
+    // The secret is either part of the invitation string, or typed as a password.
+    let has_secret = inspection.secret || form.password.is_some();
     // Show the form again, with the checks if it is complete.
-    let is_ready =
-        inspection.valid && input_error.is_none() && (inspection.secret || form.password.is_some());
+    let is_ready = inspection.valid && input_error.is_none() && has_secret;
     let checks = match (is_ready, form.is_pasted) {
         (true, false) => run_pre_join_checks(&view, &form).await,
         (true, true) => JoinCheckOutcome::Deferred,
@@ -141,19 +143,21 @@ async fn set_addresses_and_join(
     let request = links.and_then(|known| {
         form.addresses.to_set_links_request(&known.links, known.tried_until.is_some())
     });
-    let has_addresses = request.is_some();
+    let has_saved_addresses = request.is_some();
     if let Some(request) = request {
         let set = view.call(request).await;
         // Drop the API's hint, which names a CLI command. Here the user corrects the address in the
         // form.
         set.map_err(|error| JoinFailure {
             error: ApiError { hint: None, ..error },
-            has_addresses: false,
+            has_saved_addresses: false,
         })?;
     }
     let JoinForm { token, name, password, replace, .. } = form.clone();
     let joined = view.call(Join { token, name, password, replace }).await;
-    joined.map(|joined| joined.vm_warnings).map_err(|error| JoinFailure { error, has_addresses })
+    joined
+        .map(|joined| joined.vm_warnings)
+        .map_err(|error| JoinFailure { error, has_saved_addresses })
 }
 
 async fn run_pre_join_checks(view: &View, form: &JoinForm) -> JoinCheckOutcome {
@@ -235,7 +239,7 @@ fn render_failure_notice(view: &View, failure: &JoinFailure, checks: &JoinCheckO
                 p { (view.render_message(&failure.error.message)) }
                 @if is_shown_at_check { p { (labels.see_checks) } }
                 @else if let Some(hint) = &failure.error.hint { p { (view.render_message(hint)) } }
-                @if failure.has_addresses { p { (labels.has_addresses) } }
+                @if failure.has_saved_addresses { p { (labels.has_addresses) } }
             }
         }
     }
@@ -352,7 +356,7 @@ fn describe_check<'c>(
         "name" if form.replace => (labels.name_free, Some(labels.replace_hint)),
         "name" => (labels.name_free, Some(labels.name_hint)),
         "way_back" => (labels.way_back, Some(labels.way_back_hint)),
-        newer => (newer, None),
+        unknown_check => (unknown_check, None),
     }
 }
 
@@ -369,7 +373,7 @@ pub(crate) async fn show_join_progress(view: View) -> Response {
                     "welcome" => labels.welcome,
                     "settings" => labels.settings,
                     "admitted" => labels.admitted,
-                    newer => newer,
+                    unknown_step => unknown_step,
                 };
                 li {
                     i.g.pass aria-hidden="true" {}

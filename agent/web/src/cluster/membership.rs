@@ -155,18 +155,19 @@ async fn remove_members(view: View, Form(fields): Form<RemovalFields>) -> Respon
         [node] => view.find_member(node).map(|member| member.name.clone()).unwrap_or_default(),
         nodes => nodes.len().to_string(),
     };
-    if !typed.is_some_and(|(_, typed)| typed.trim().eq_ignore_ascii_case(&expected)) {
+    let is_confirmed = typed.is_some_and(|(_, text)| text.trim().eq_ignore_ascii_case(&expected));
+    if !is_confirmed {
         let error = bad_request(view.messages().nodes.mistyped).at("typed");
         return render_removal_page(&view, &nodes, Some(&error)).await;
     }
 
     let force = fields.iter().any(|(name, _)| name == "force");
-    for (done, node) in nodes.iter().enumerate() {
+    for (index, node) in nodes.iter().enumerate() {
         let request = RemoveMember { node: node.clone(), force, confirm: false };
         if let Err(error) = view.call(request).await {
             // The nodes before this one were removed successfully, so show the form again for the
             // remaining nodes only.
-            return render_removal_page(&view, &nodes[done..], Some(&error)).await;
+            return render_removal_page(&view, &nodes[index..], Some(&error)).await;
         }
     }
     Redirect::to(Page::Cluster.path()).into_response()
@@ -266,7 +267,8 @@ async fn show_leave_form(view: View) -> Response {
 }
 
 async fn leave_cluster(view: View, Form(submitted): Form<LeaveForm>) -> Response {
-    if !submitted.typed.trim().eq_ignore_ascii_case(&view.agent.names().0) {
+    let (node_name, _) = view.agent.names();
+    if !submitted.typed.trim().eq_ignore_ascii_case(&node_name) {
         let error = bad_request(view.messages().nodes.mistyped).at("typed");
         return render_leave_page(&view, Some(&error)).await;
     }
@@ -282,6 +284,7 @@ fn render_leave_result(view: &View, departure: &Departure) -> Response {
     let title = (labels.departed)(&view.agent.names().0, &departure.datacenter.name);
     let ticket = view.request_context.ticket.as_ref();
     let new_ticket = ticket.and_then(|ticket| view.agent.sign_in().reissue_after_leaving(ticket));
+    // A request over the Unix socket has no client address, and needs no ticket.
     let stays_signed_in = new_ticket.is_some() || view.request_context.from.is_none();
     let content = html! {
         div.stack {

@@ -146,6 +146,8 @@ fn render_action_buttons(view: &View, member: &Member) -> Markup {
 fn render_status_panel(view: &View, member: &Member, with_usage: bool) -> Markup {
     let labels = &view.messages().nodes;
     let is_stale = member.state != MemberState::Alive;
+    let load = if with_usage { member.load } else { None };
+    let memory_used_bytes = if with_usage { member.memory_used_bytes } else { None };
     html! {
         section.panel {
             header {
@@ -155,13 +157,13 @@ fn render_status_panel(view: &View, member: &Member, with_usage: bool) -> Markup
                 }
             }
             div.vitals {
-                @if let Some(load) = member.load.filter(|_| with_usage) {
+                @if let Some(load) = load {
                     (render_vital(labels.load, is_stale, html! {
                         (format!("{load:.1} "))
                         @if let Some(cpus) = member.cpus { small { ((labels.processors)(cpus)) } }
                     }))
                 }
-                @if let (Some(used), Some(total)) = (member.memory_used_bytes.filter(|_| with_usage), member.memory_bytes) {
+                @if let (Some(used), Some(total)) = (memory_used_bytes, member.memory_bytes) {
                     (render_vital(labels.memory, is_stale, html! { (ByteSize(used).to_binary_units()) " " small { ((labels.of_memory)(&ByteSize(total).to_binary_units())) } }))
                 }
 
@@ -169,8 +171,8 @@ fn render_status_panel(view: &View, member: &Member, with_usage: bool) -> Markup
                     (render_vital(labels.clock, is_stale, html! { small { (clock_offset_text(view, ahead_ms)) } }))
                 }
             }
-            @let off_ms = member.clock_ahead_ms.map_or(0, i64::unsigned_abs);
-            @if off_ms >= CLOCK_TOLERANCE_MS { div.body { p.small.soft { (labels.clock_bounds) } } }
+            @let offset_ms = member.clock_ahead_ms.map_or(0, i64::unsigned_abs);
+            @if offset_ms >= CLOCK_TOLERANCE_MS { div.body { p.small.soft { (labels.clock_bounds) } } }
         }
     }
 }
@@ -181,12 +183,12 @@ fn render_vital(name: &str, is_stale: bool, value: Markup) -> Markup {
 
 fn clock_offset_text(view: &View, ahead_ms: i64) -> String {
     let labels = &view.messages().nodes;
-    let off_ms = ahead_ms.unsigned_abs();
-    let off = HumanDuration::ms(off_ms).to_string();
+    let offset_ms = ahead_ms.unsigned_abs();
+    let offset = HumanDuration::ms(offset_ms).to_string();
     match ahead_ms {
-        _ if off_ms < CLOCK_TOLERANCE_MS => labels.clock_fits.to_owned(),
-        0.. => (labels.ahead)(&off),
-        _ => (labels.behind)(&off),
+        _ if offset_ms < CLOCK_TOLERANCE_MS => labels.clock_fits.to_owned(),
+        0.. => (labels.ahead)(&offset),
+        _ => (labels.behind)(&offset),
     }
 }
 

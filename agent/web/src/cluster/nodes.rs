@@ -40,6 +40,7 @@ pub(crate) fn render_node_list(view: &View, query: &NodeListQuery) -> Markup {
     matching.retain(|member| query.former.is_some() || !member.state.is_gone());
     let total = matching.len();
     matching.retain(|&member| {
+        // `filter` has only `path:` terms, so it needs no free text to search.
         target.as_ref().is_ok_and(|target| target.matches(member))
             && filter.matches(String::new, |_| member.path.clone())
     });

@@ -71,14 +71,15 @@ impl OwnAddresses {
         let (valid, invalid): (Vec<_>, Vec<_>) =
             typed.partition(|address| address.parse::<LinkAddress>().is_ok());
         // The others get a checkbox: first those that the form already showed, then the new ones.
-        let mut further = Vec::from_iter(&self.shown);
-        further.retain(|address| !link_addresses.contains(address) && !invalid.contains(address));
-        further.extend(valid.into_iter().filter(|address| !self.shown.contains(address)));
+        let mut extra_addresses = Vec::from_iter(&self.shown);
+        extra_addresses
+            .retain(|address| !link_addresses.contains(address) && !invalid.contains(address));
+        extra_addresses.extend(valid.into_iter().filter(|address| !self.shown.contains(address)));
         html! {
             fieldset.field {
                 legend.label { b.small { (labels.reached_at) } }
                 @for link in current_links { (self.render_checkbox(&link.address, link.interface.as_deref())) }
-                @for address in further { (self.render_checkbox(address, None)) }
+                @for address in extra_addresses { (self.render_checkbox(address, None)) }
                 input.mono name="link" aria-label=(labels.another_address) placeholder=(labels.another_address)
                     value=[invalid.first()] autocomplete="off" spellcheck="false";
                 p.help { (labels.reached_at_help) }
@@ -87,6 +88,7 @@ impl OwnAddresses {
     }
 
     fn render_checkbox(&self, address: &String, interface: Option<&str>) -> Markup {
+        // Before the first submission, every address is checked.
         let is_checked = self.shown.is_empty() || self.chosen.contains(address);
         html! {
             input type="hidden" name="shown" value=(address);

@@ -73,7 +73,7 @@ fn parse_links(lines: &str, current_links: &Links) -> ApiResult<Vec<RequestedLin
     Ok(links)
 }
 
-/// Formats the links for the form, one per line.
+/// Formats the links for the form, one per line, as `ADDRESS` or `ADDRESS@PRIORITY`.
 fn format_links(links: &Links) -> String {
     let best = u64::from(Priority::BEST);
     let lines = links.links.iter().map(|link| match link.priority {

@@ -112,6 +112,7 @@ pub(crate) async fn render_first_page(view: &View) -> Markup {
     render_connectivity(view, "", reports).unwrap_or_default()
 }
 
+/// Renders the page of the nodes whose names sort behind `after`, which is empty for the first page.
 fn render_connectivity(
     view: &View,
     after: &str,
@@ -121,8 +122,8 @@ fn render_connectivity(
     let rows = Vec::from_iter(reports?.all().into_iter().filter(|row| visibility.is_visible(row)));
     let nodes = view.current_members().filter(|member| *member.name > *after);
     let nodes: Vec<&Member> = nodes.take(PAGE_SIZE as usize).collect();
-    let cells = rows.iter().flat_map(|Reach { id, to, .. }| {
-        to.iter().map(|to| ((id.clone(), to.id.clone()), ReachabilityCell::from_report(to)))
+    let cells = rows.iter().flat_map(|Reach { id, to: targets, .. }| {
+        targets.iter().map(|to| ((id.clone(), to.id.clone()), ReachabilityCell::from_report(to)))
     });
     let matrix = ReachabilityMatrix { cells: cells.collect(), nodes };
     let labels = &view.messages().reachability;
@@ -188,12 +189,13 @@ fn render_connectivity_problems(view: &View, matrix: &ReachabilityMatrix<'_>) ->
             }
         }
     }
-    let silent = online.iter().filter(|node| !matrix.has_responded(node));
-    let silent = Vec::from_iter(silent.map(|node| node.name.as_str()));
-    let silent = (!silent.is_empty() && online.len() > 1)
-        .then(|| ((labels.silent)(&silent.join(", ")), labels.silent_how.to_owned()));
-    let kinds =
-        [("fail", one_way), ("down", apart), ("warn", relayed), ("stale", Vec::from_iter(silent))];
+    let silent_nodes = online.iter().filter(|node| !matrix.has_responded(node));
+    let silent_names = Vec::from_iter(silent_nodes.map(|node| node.name.as_str()));
+    let mut silent = Vec::new();
+    if !silent_names.is_empty() && online.len() > 1 {
+        silent.push(((labels.silent)(&silent_names.join(", ")), labels.silent_how.to_owned()));
+    }
+    let kinds = [("fail", one_way), ("down", apart), ("warn", relayed), ("stale", silent)];
     let count: usize = kinds.iter().map(|(_, found)| found.len()).sum();
     html! {
         section.panel {

@@ -29,23 +29,29 @@ pub(crate) async fn render_start_page(
     submitted: StartPageInput<'_>,
     error: Option<&ApiError>,
 ) -> Response {
-    if let (Some(error), (_, Some(_))) = (error, view.agent.names()) {
+    let (_, cluster_name) = view.agent.names();
+    if let Some(error) = error
+        && cluster_name.is_some()
+    {
         // The node has joined a cluster since the form was shown, so show only the error instead of
         // the start page.
         return view.render_error_page(error);
     }
     let status = try_page!(view, view.call(GetStatus {}).await);
     let labels = &view.messages().start;
+    // Without a pasted string, the error comes from Create Cluster, whose only input is the name.
     let is_about_name = submitted.token.is_empty()
         && submitted.mistake.is_none()
         && error.is_some_and(|error| error.code == ErrorCode::BadRequest);
     let name_error = error.filter(|_| is_about_name).map(|error| FieldError::at("name", error));
+    let is_shown_at_input = is_about_name || submitted.mistake.is_some();
+    let general_error = if is_shown_at_input { None } else { error };
     let content = html! {
         header.head {
             div { h1 { ((labels.alone)(&status.node.name)) } p.lead { (labels.lead) } }
         }
         div.stack {
-            @if let Some(error) = error.filter(|_| submitted.mistake.is_none() && !is_about_name) { (view.render_error(error)) }
+            @if let Some(error) = general_error { (view.render_error(error)) }
             @if !status.notices.is_empty() {
                 section.panel {
                     header { h2 { (view.messages().summary.needs_you) } }

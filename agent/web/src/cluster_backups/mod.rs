@@ -127,7 +127,8 @@ async fn download_backup(
             return view.render_error_page(&bad_request(error.body_text()));
         }
     };
-    let sent = if passphrase != repeated {
+    // The user must either give a passphrase or leave out the secrets, and not both.
+    let download = if passphrase != repeated {
         Err(bad_request(view.messages().settings.passphrases_differ))
     } else if no_secrets != passphrase.is_empty() {
         Err(bad_request(view.messages().settings.passphrase_or_no_secrets))
@@ -138,8 +139,8 @@ async fn download_backup(
     } else {
         view.call(MakeEncryptedBackup::new(passphrase)).await
     };
-    match sent {
-        Ok(sent) => file_download_response(sent),
+    match download {
+        Ok(file) => file_download_response(file),
         Err(error) => render_page(&view, &schedule::render_panels(&view, None).await, Some(&error)),
     }
 }

@@ -75,9 +75,10 @@ impl ScheduleForm {
             storage: Some(self.storage.clone()),
             every: Some(self.every.trim().parse::<Span>().map_err(bad_request)?),
             at: Some(self.at.trim().to_owned()),
-            // The agent explains the valid range.
+            // Text that is no number becomes 0, which the agent rejects with the valid range.
             keep: Some(self.keep.trim().parse().unwrap_or(0)),
             keep_within: Some(match self.keep_within.trim() {
+                // Zero stands for the default, which is `keep` intervals.
                 "" => Span::seconds(0),
                 text => text.parse::<Span>().map_err(bad_request)?,
             }),
@@ -111,10 +112,15 @@ pub(super) async fn render_panels(
     }
 }
 
-fn render_status(view: &View, scheduled: Option<&ScheduledBackups>, is_live: bool) -> Markup {
+fn render_status(
+    view: &View,
+    scheduled: Option<&ScheduledBackups>,
+    allows_live_updates: bool,
+) -> Markup {
     let labels = &view.messages().backup_schedule;
+    let awaits_backup = scheduled.is_some_and(|details| details.due && details.problem.is_none());
     html! {
-        section.panel #backup-status aria-label=(labels.last) data-live[is_live && scheduled.is_some_and(|details| details.due && details.problem.is_none())] {
+        section.panel #backup-status aria-label=(labels.last) data-live[allows_live_updates && awaits_backup] {
             div.body {
                 @match scheduled {
                     None => p.soft { (labels.none) },
@@ -143,7 +149,7 @@ fn render_status(view: &View, scheduled: Option<&ScheduledBackups>, is_live: boo
     }
 }
 
-async fn render_form(view: &View, form: &ScheduleForm, exists: bool) -> Markup {
+async fn render_form(view: &View, form: &ScheduleForm, has_schedule: bool) -> Markup {
     let labels = &view.messages().backup_schedule;
     let storages = view.visible_documents("storage/").await;
     let select = html! {
@@ -160,12 +166,12 @@ async fn render_form(view: &View, form: &ScheduleForm, exists: bool) -> Markup {
                 (render_field("at", labels.at, "", &html! { input #at name="at" value=(form.at) required; }))
                 (render_field("keep", labels.keep, "", &html! { input #keep name="keep" type="number" min="1" value=(form.keep) required; }))
                 (render_field("keep_within", labels.keep_within, labels.keep_within_help, &html! { input #keep_within name="keep_within" value=(form.keep_within); }))
-                (render_field("passphrase", labels.passphrase, labels.passphrase_help, &render_passphrase_input("passphrase", !exists)))
-                (render_field("repeated", labels.repeat, "", &render_passphrase_input("repeated", !exists)))
+                (render_field("passphrase", labels.passphrase, labels.passphrase_help, &render_passphrase_input("passphrase", !has_schedule)))
+                (render_field("repeated", labels.repeat, "", &render_passphrase_input("repeated", !has_schedule)))
             }
             div.foot {
                 button.btn.primary { (labels.save) }
-                @if exists { button.btn name="remove" value="true" formnovalidate { (labels.remove) } }
+                @if has_schedule { button.btn name="remove" value="true" formnovalidate { (labels.remove) } }
             }
         }
     }

@@ -129,6 +129,7 @@ pub(super) fn start(
 
     let mut batches = lock(&BATCHES);
     if batches.iter().any(|other| other.id == batch.id && other.owner == batch.owner) {
+        // The form was sent twice, and its batch has already started.
         return Ok(());
     }
     if batches.len() >= BATCHES_MAX {

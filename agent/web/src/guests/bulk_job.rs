@@ -82,6 +82,8 @@ impl BulkJob {
         let node = guest.node_id.clone();
         let engine = guest.engine;
         let key = guest.key.clone();
+        // Incus has no descriptions, so only the record of a created container has one.
+        let takes_description = engine != Engine::Incus || guest.is_manageable();
         Ok(Some(match self {
             Self::Migrate if form.value("target") == node => return Ok(None),
             Self::Migrate => JobRequest::Migrate(MigrateGuest {
@@ -99,9 +101,8 @@ impl BulkJob {
                 engine,
                 key,
                 snapshot: form.value("name").trim().parse().map_err(bad_request)?,
-                // Incus has no descriptions, so only the record of a created container has one.
                 description: optional("description")
-                    .filter(|_| engine != Engine::Incus || guest.is_manageable())
+                    .filter(|_| takes_description)
                     .unwrap_or_default(),
                 memory: optional("memory").is_some() && !guest.state.is_off(),
             }),
@@ -183,14 +184,14 @@ pub(super) async fn preview_or_start(view: View, Form(form): Form<SelectionForm>
     let preview = Preview::new(guests, |guest| job.reason_to_skip(&view, guest));
 
     let mut error = None;
-    if let Some(operation) = form.operation() {
+    if let Some(batch_id) = form.operation() {
         // A form that is sent again leads to its first results, even if its guests have moved since.
-        if batch::exists(&view, operation) {
-            return Redirect::to(&batch::url(operation)).into_response();
+        if batch::exists(&view, batch_id) {
+            return Redirect::to(&batch::url(batch_id)).into_response();
         }
         if preview.is_ready() {
-            match start(&view, job, &form, operation, &preview.chosen) {
-                Ok(()) => return Redirect::to(&batch::url(operation)).into_response(),
+            match start(&view, job, &form, batch_id, &preview.chosen) {
+                Ok(()) => return Redirect::to(&batch::url(batch_id)).into_response(),
                 Err(rejection) => error = Some(rejection),
             }
         }
@@ -203,7 +204,7 @@ fn start(
     view: &View,
     job: BulkJob,
     form: &SelectionForm,
-    operation: &str,
+    batch_id: &str,
     guests: &[Guest],
 ) -> ApiResult<()> {
     let mut requests = Vec::new();
@@ -211,7 +212,7 @@ fn start(
         requests.push((guest.clone(), job.request_for(guest, form)?));
     }
     let missing = form.ticked().len().saturating_sub(guests.len());
-    batch::start(view, operation, job.action_label(), missing, requests)
+    batch::start(view, batch_id, job.action_label(), missing, requests)
 }
 
 async fn render_preview(

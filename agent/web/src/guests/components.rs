@@ -42,7 +42,7 @@ pub(super) fn render_state_badge(view: &View, guest: &Guest) -> Markup {
     if is_template(guest) && guest.state.is_off() {
         return html! { span.s.left { (view.messages().vms.template) } };
     }
-    // The engine says why a guest is paused, as after an I/O error.
+    // A status that says why looks like `paused (I/O error)` in libvirt, and `io-error` in PVE.
     let has_reason = guest.state == State::Paused && guest.engine_state.contains(['(', '-']);
     html! {
         span.s.(guest_state_class(guest.state)) data-mark { (view.guest_state_label(guest.state)) }
@@ -273,7 +273,8 @@ fn render_guest_row(view: &View, guest: &Guest, vm: Option<&VmStatistics>, rows:
 
 fn cpu_percent(guest: &Guest, vm: Option<&VmStatistics>) -> Option<f64> {
     // The usage of a VM is a share of its cores.
-    Some(guest.cpu_percent? / f64::from(vm.map_or(1, |vm| vm.cores.max(1))))
+    let cores = vm.map_or(1, |vm| vm.cores.max(1));
+    Some(guest.cpu_percent? / f64::from(cores))
 }
 
 fn format_memory(view: &View, guest: &Guest, vm: Option<&VmStatistics>) -> String {
@@ -293,7 +294,10 @@ fn format_memory(view: &View, guest: &Guest, vm: Option<&VmStatistics>) -> Strin
 }
 
 fn uptime_s(view: &View, guest: &Guest) -> Option<f64> {
-    let since = guest.since.as_deref().filter(|_| guest.state == State::Running)?;
+    if guest.state != State::Running {
+        return None;
+    }
+    let since = guest.since.as_deref()?;
     view.seconds_since(since).map(|seconds| seconds as f64)
 }
 

@@ -39,9 +39,10 @@ pub(super) async fn run_form_action(
             let name = submitted.changed_value("name");
             let comment = submitted.changed_value("comment");
             let role = role.clone();
-            let rights = submitted.all_values_owned("rights");
+            let checked_rights = submitted.all_values_owned("rights");
             let original_rights = submitted.field_value(&original_field_name("rights"));
-            let rights = (rights.join(" ") != original_rights).then_some(rights);
+            let has_changed = checked_rights.join(" ") != original_rights;
+            let rights = has_changed.then_some(checked_rights);
             view.call(SetRole { role, name, comment, rights }).await.map(drop)
         }
         _ => run_add_action(view, action, submitted).await,
@@ -143,6 +144,7 @@ async fn run_group_action(
     id: String,
     submitted: &SubmittedFields,
 ) -> ApiResult<()> {
+    // The groups that `id` joins and quits. Only the changes of membership use them.
     let (join, quit) = match action {
         "join" | "nest" => (vec![group.to_owned()], Vec::new()),
         _ => (Vec::new(), vec![group.to_owned()]),

@@ -32,18 +32,18 @@ pub(super) async fn render_permission_check_panel(
 ) -> Markup {
     let labels = &view.messages().permissions;
     let typed = query.user.trim();
+    // The field's suggestions have the form `user:NAME`.
     let user = typed.strip_prefix("user:").unwrap_or(typed).to_owned();
-    let verdict = match user.is_empty() {
-        true => None,
-        false => {
-            let user = user.clone();
-            let right = query.right.trim().to_owned();
-            Some(view.call(CanUser { user, right, path: normalize_path(&query.path) }).await)
-        }
+    let verdict = if user.is_empty() {
+        None
+    } else {
+        let user = user.clone();
+        let right = query.right.trim().to_owned();
+        Some(view.call(CanUser { user, right, path: normalize_path(&query.path) }).await)
     };
     let policy = view.agent.sign_in().rights().policy();
     let caller = view.caller();
-    let impersonable = caller.and_then(|caller| resolve_user_id(&policy, caller, &user));
+    let impersonation_id = caller.and_then(|caller| resolve_user_id(&policy, caller, &user));
     let inputs = [
         ("user", labels.who, &query.user, "ada", USERS),
         ("right", labels.does, &query.right, "settings.modify", RIGHTS),
@@ -64,7 +64,7 @@ pub(super) async fn render_permission_check_panel(
                     button.btn { (labels.ask) }
                 }
                 @if let Some(verdict) = &verdict { (render_verdict(view, verdict)) }
-                @if let Some(id) = impersonable {
+                @if let Some(id) = impersonation_id {
                     form method="post" action="/impersonate" {
                         input type="hidden" name="user" value=(id);
                         button.btn { ((labels.as_user)(&user)) }

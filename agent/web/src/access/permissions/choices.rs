@@ -76,8 +76,8 @@ pub(super) async fn render_path_suggestions(view: &View) -> Markup {
 }
 
 /// Renders a list of the objects that the user may see. The script copies the path of the chosen one
-/// to the input with the ID `input`.
-pub(super) async fn render_path_picker(view: &View, input: &str) -> Markup {
+/// to the input with the ID `input_id`.
+pub(super) async fn render_path_picker(view: &View, input_id: &str) -> Markup {
     let labels = &view.messages().permissions;
     let shell = &view.messages().shell;
     let tree = view.visible_items(GetTree { target: String::new(), bare: false }).await;
@@ -98,7 +98,7 @@ pub(super) async fn render_path_picker(view: &View, input: &str) -> Markup {
         (shell.permissions, subtree_paths("/access", ["users".to_owned()])),
     ];
     html! {
-        select.js-only #path-picker data-fills=(input) aria-label=(labels.pick_path) {
+        select.js-only #path-picker data-fills=(input_id) aria-label=(labels.pick_path) {
             option value="" selected { (labels.pick_path) }
             option value="/" { "/ (" (labels.everything) ")" }
             @for (label, paths) in groups.iter().filter(|(_, paths)| !paths.is_empty()) {

@@ -168,33 +168,40 @@ impl<'a> FormRenderer<'a> {
         }
     }
 
-    /// Renders a password input, which is never refilled. `kind` is its `autocomplete` attribute.
+    /// Renders a password input, which is never refilled. `autocomplete` is its HTML attribute.
     pub(super) fn render_password_input(
         &self,
         name: &str,
         label: &str,
         help: &str,
-        kind: &str,
+        autocomplete: &str,
     ) -> Markup {
         let id = self.field_id(name);
+        // Only the form that sets a password needs one. The form that adds a user does not.
         let is_required = self.form_name == "password";
-        Input { id: &id, help, is_required, password: Some(kind), ..Input::new(name, label, "") }
-            .render(self.view, self.error().as_ref())
+        Input {
+            id: &id,
+            help,
+            is_required,
+            password: Some(autocomplete),
+            ..Input::new(name, label, "")
+        }
+        .render(self.view, self.error().as_ref())
     }
 
-    /// Renders a drop-down list of (value, label) pairs. `none` is the label shown while nothing is
+    /// Renders a drop-down list of (value, label) pairs. `placeholder` is shown while nothing is
     /// selected.
     pub(super) fn render_select<'b>(
         &self,
         name: &str,
         label: &str,
-        none: &str,
+        placeholder: &str,
         choices: impl IntoIterator<Item = (&'b str, &'b str)>,
     ) -> Markup {
         let id = self.field_id(name);
         let select = html! {
             select id=(id) name=(name) required aria-invalid=[FieldError::is_about(self.error().as_ref(), name).then_some("true")] {
-                option value="" { (none) }
+                option value="" { (placeholder) }
                 @for (value, shown) in choices {
                     option value=(value) data-key=(value) selected[self.is_selected(name, value, false)] { (shown) }
                 }

@@ -144,20 +144,20 @@ async fn render_add_grant_form(view: &View, forms: PageForms<'_>, path: &str) ->
         roles.push((role.id, label));
     }
     let grantees = list_grantees(view).await;
-    let to = Input::new("to", labels.to, "").placeholder("user:ada").help(labels.to_help);
-    let path = Input { list: Some(PATHS), ..Input::new("path", labels.on, path) };
-    let path = path.help(labels.path_help).required();
+    let to_input = Input::new("to", labels.to, "").placeholder("user:ada").help(labels.to_help);
+    let path_input = Input { list: Some(PATHS), ..Input::new("path", labels.on, path) };
+    let path_input = path_input.help(labels.path_help).required();
     // A user who manages the permissions of one path may be unable to list users and roles.
     let can_list = view.is_allowed(Privilege::AccessAudit.on(Resource::Access));
     let fields = html! {
         @match forms.page {
             PermissionsPage::User(_) | PermissionsPage::Group(_) => { input type="hidden" name="to" value=(forms.page.to_form_value()); }
             _ if can_list => (form.render_select("to", labels.to, labels.choose, grantees.iter().map(|(value, label)| (&**value, &**label)))),
-            _ => (form.render_input(to.required())),
+            _ => (form.render_input(to_input.required())),
         }
         @if roles.is_empty() { (form.render_input(Input::new("role", labels.role, "").placeholder("Auditor").required())) }
         @else { (form.render_select("role", labels.role, labels.choose, roles.iter().map(|(id, label)| (&**id, &**label)))) }
-        div.path-field { (form.render_input(path)) (super::choices::render_path_picker(view, &form.field_id("path")).await) }
+        div.path-field { (form.render_input(path_input)) (super::choices::render_path_picker(view, &form.field_id("path")).await) }
         (form.render_input(Input::new("until", labels.until, "").help(labels.until_help)))
         (form.render_input(Input::new("reason", labels.because, "")))
         div.field { (render_checkbox("forbid", labels.forbid, labels.forbid_help, form.is_selected("forbid", "true", false))) }
@@ -168,6 +168,7 @@ async fn render_add_grant_form(view: &View, forms: PageForms<'_>, path: &str) ->
 /// Builds the confirmation for removing a grant: who loses which role on which path.
 pub(super) fn build_removal_confirmation(view: &View, grant: &Grant) -> AccessConfirmation {
     let labels = &view.messages().permissions;
+    // A grantee is `user:NAME`, `group:NAME`, `token:NAME` or `local:RANK[@HOST]`.
     let (kind, name) = grant.to.split_once(':').unwrap_or(("", &grant.to));
     let (rank, host) = match name.split_once('@') {
         Some((rank, host)) if kind == "local" => (rank, Some(host)),

@@ -107,6 +107,7 @@ fn render_members_panel(
     let labels = &view.messages().permissions;
     let may_modify = can_modify_groups(view);
     let form = forms.form(view, "join");
+    // `group.users` includes the users of nested groups, and `user.groups` has only direct ones.
     let inside = users.iter().filter(|user| group.users.contains(&user.name));
     let outside = users.iter().filter(|user| !user.groups.contains(&group.name));
     let mut outside = outside.map(|user| (user.id.as_str(), user.name.as_str())).peekable();

@@ -184,7 +184,7 @@ pub(crate) struct ImpersonateForm {
     user: String,
 }
 
-/// Starts or ends impersonating another user.
+/// Starts impersonating another user, or ends it if the form names nobody who can be impersonated.
 pub(crate) async fn set_impersonated_user(
     view: View,
     Form(impersonate_form): Form<ImpersonateForm>,
@@ -226,8 +226,10 @@ async fn render_overview(
 ) -> Response {
     let users = view.visible_items(ListUsers {}).await;
     let grants = view.visible_grants().await;
-    let tab = rejected
-        .map_or_else(|| Tab::selected(view), |rejected| Tab::of_action(&rejected.form_name));
+    let tab = match rejected {
+        Some(rejected) => Tab::of_action(&rejected.form_name),
+        None => Tab::selected(view),
+    };
     let labels = &view.messages().permissions;
     let facts =
         html! { li { ((labels.users)(users.len())) } li { ((labels.grants)(grants.len())) } };
@@ -288,10 +290,10 @@ async fn render_guest_permissions(
     let mut grants = view.visible_grants().await;
     let pool_paths = pools::paths_reaching(view, &detail.guest);
     grants.retain(|grant| {
-        grant.path == detail.path
-            || pool_paths.contains(&grant.path)
-            || (grant.propagate
-                && detail.path.starts_with(&format!("{}/", grant.path.trim_end_matches('/'))))
+        let is_on_ancestor =
+            detail.path.starts_with(&format!("{}/", grant.path.trim_end_matches('/')));
+        let is_inherited = grant.propagate && is_on_ancestor;
+        grant.path == detail.path || pool_paths.contains(&grant.path) || is_inherited
     });
     let forms = PageForms { page: &PermissionsPage::Guest(guest.to_owned()), rejected };
     let content = html! {

@@ -113,10 +113,10 @@ fn render_pool_table(view: &View, pools: &[Pool]) -> Markup {
 /// Renders the page of the pool with this ID or name.
 pub(super) async fn render_pool_page(
     view: &View,
-    pool: &str,
+    id_or_name: &str,
     rejected: Option<&RejectedForm>,
 ) -> Response {
-    let pool = try_page!(view, view.call(GetPool { pool: pool.to_owned() }).await);
+    let pool = try_page!(view, view.call(GetPool { pool: id_or_name.to_owned() }).await);
     let page = PermissionsPage::Pool(pool.id.clone());
     let forms = PageForms { page: &page, rejected };
     let path = pool_path(&pool.name);
@@ -265,7 +265,10 @@ async fn list_candidates(view: &View, pool: &Pool) -> Vec<(String, String)> {
 
 async fn render_grants_panel(view: &View, forms: PageForms<'_>, path: &str) -> Markup {
     let mut grants = view.visible_grants().await;
-    grants.retain(|grant| grant.path == path || (grant.propagate && grant.path == POOLS_PATH));
+    grants.retain(|grant| {
+        let is_inherited = grant.propagate && grant.path == POOLS_PATH;
+        grant.path == path || is_inherited
+    });
     html! {
         (grants::render_grants_panel(view, forms, &grants, path).await)
         (choices::render_path_suggestions(view).await)

@@ -17,9 +17,9 @@ use crate::widgets::input::Input;
 use crate::widgets::table::{Column, SortKey};
 
 /// Renders the signed-in user's tokens for the account page.
-pub(crate) fn render_own_tokens_panel(view: &View, tokens: &[Token], user: &str) -> Markup {
+pub(crate) fn render_own_tokens_panel(view: &View, tokens: &[Token], user_id: &str) -> Markup {
     let forms = PageForms { page: &PermissionsPage::Own, rejected: None };
-    render_tokens_panel(view, forms, tokens, Some(user))
+    render_tokens_panel(view, forms, tokens, Some(user_id))
 }
 
 /// Renders the checkbox with which a password change also revokes the user's API tokens. Empty if
@@ -31,16 +31,16 @@ pub(crate) fn render_revoke_tokens_checkbox(view: &View, tokens: &[Token], is_on
     html! { @if !tokens.is_empty() { (render_checkbox("revoke_tokens", labels.revoke_tokens, &help, is_on)) } }
 }
 
-/// Renders the panel for these tokens. The form creates a token for the user id `user`, or asks for
-/// the user if that is `None`.
+/// Renders the panel for these tokens. The form creates a token for the user `owner_id`, or asks for
+/// the owner if that is `None`.
 pub(super) fn render_tokens_panel(
     view: &View,
     forms: PageForms<'_>,
     tokens: &[Token],
-    user: Option<&str>,
+    owner_id: Option<&str>,
 ) -> Markup {
     let labels = &view.messages().permissions;
-    let account = user.map_or(Resource::Access, Resource::Account);
+    let account = owner_id.map_or(Resource::Access, Resource::Account);
     let form = forms.form(view, "token");
     html! {
         section.panel #tokens {
@@ -48,7 +48,7 @@ pub(super) fn render_tokens_panel(
             @if tokens.is_empty() { div.body { p.soft { (labels.no_tokens) } } }
             @else { (render_tokens_table(view, forms.page, tokens)) }
             @if view.is_allowed(Privilege::AccessKeys.on(account)) {
-                (form.render_collapsible_form(labels.make_token, &render_token_fields(view, &form, user), labels.make_it))
+                (form.render_collapsible_form(labels.make_token, &render_token_fields(view, &form, owner_id), labels.make_it))
             }
         }
     }
@@ -96,30 +96,42 @@ fn render_tokens_table(view: &View, current_page: &PermissionsPage, tokens: &[To
     }
 }
 
-fn render_token_fields(view: &View, form: &FormRenderer<'_>, user: Option<&str>) -> Markup {
+fn render_token_fields(view: &View, form: &FormRenderer<'_>, owner_id: Option<&str>) -> Markup {
     let labels = &view.messages().permissions;
-    let owner = Input { list: Some(USERS), ..Input::new("user", labels.who, "") };
+    let owner_input = Input { list: Some(USERS), ..Input::new("user", labels.who, "") };
     html! {
         (form.render_input(Input::new("name", labels.name, "").placeholder("ci").required()))
-        @match user {
-            Some(user) => { input type="hidden" name="user" value=(user); }
-            None => (form.render_input(owner.placeholder("ada").required())),
+        @match owner_id {
+            Some(owner_id) => { input type="hidden" name="user" value=(owner_id); }
+            None => (form.render_input(owner_input.placeholder("ada").required())),
         }
         (form.render_input(Input::new("scope", labels.may, "").placeholder("read").help(labels.scope_help)))
         (form.render_input(Input::new("until", labels.until, "").placeholder("90d").help(labels.ttl_help)))
-        @if needs_password(view, user) {
+        @if needs_password(view, owner_id) {
             (form.render_password_input("current", labels.current, labels.current_help, "current-password"))
         }
     }
 }
 
 /// Returns whether the token form must ask for the caller's password, which is the case if the
-/// token could be for the caller's own account. Local Unix users and those of OpenID Connect have no
-/// password here and are not asked.
-fn needs_password(view: &View, user: Option<&str>) -> bool {
-    let own = view.caller().and_then(|caller| caller.user());
-    view.own_realm_type().is_none_or(|kind| kind.is_directory())
-        && own.is_some_and(|own| user.is_none_or(|user| user == own.id.to_string()))
+/// token could be for the caller's own account.
+fn needs_password(view: &View, owner_id: Option<&str>) -> bool {
+    let has_password = match view.own_realm_type() {
+        // LDAP and the like check a password, but OpenID Connect does not.
+        Some(realm_type) => realm_type.is_directory(),
+        // The account is in no realm, so the cluster itself checks its password.
+        None => true,
+    };
+    let Some(own_account) = view.caller().and_then(|caller| caller.user()) else {
+        // A Unix user of the host has no account here, and so no password.
+        return false;
+    };
+    let may_be_own_token = match owner_id {
+        Some(owner_id) => owner_id == own_account.id.to_string(),
+        // The form asks for the owner, and the caller may enter their own name.
+        None => true,
+    };
+    has_password && may_be_own_token
 }
 
 /// Creates a token and returns its secret.
@@ -127,6 +139,7 @@ pub(super) async fn create_token(view: &View, submitted: &SubmittedFields) -> Ap
     let user = submitted.non_empty_value("user").unwrap_or_default();
     let request = CreateToken {
         name: submitted.non_empty_value("name").unwrap_or_default(),
+        // The field's suggestions have the form `user:NAME`.
         user: user.strip_prefix("user:").unwrap_or(&user).to_owned(),
         scopes: submitted.field_value("scope").split_whitespace().map(str::to_owned).collect(),
         ttl: submitted.parse_duration_field("until")?,
@@ -157,10 +170,10 @@ pub(super) fn render_new_token_page(
 /// Renders a page with only the form, after a user's request for their own token was rejected.
 pub(super) fn render_rejected_token_form(view: &View, rejected: &RejectedForm) -> Response {
     let labels = &view.messages().permissions;
-    let user = rejected.submitted.field_value("user");
+    let owner_id = rejected.submitted.field_value("user");
     let forms = PageForms { page: &PermissionsPage::Own, rejected: Some(rejected) };
     let form = forms.form(view, "token");
-    let fields = render_token_fields(view, &form, Some(user));
+    let fields = render_token_fields(view, &form, Some(owner_id));
     let content = html! {
         header.head { h1 { (labels.make_token) } }
         div.stack.page-narrow { section.panel { (form.render_form(&fields, labels.make_it)) } }

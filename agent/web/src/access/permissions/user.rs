@@ -82,14 +82,14 @@ fn render_group_memberships(
     let labels = &view.messages().permissions;
     let may_modify = view.is_allowed(Privilege::AccessModify.on(Resource::Root));
     let user = &details.user;
-    let names = details.all_groups();
-    let joinable = groups.iter().filter(|group| !names.contains(&group.name.as_str()));
+    let group_names = details.all_groups();
+    let joinable = groups.iter().filter(|group| !group_names.contains(&group.name.as_str()));
     let mut joinable = joinable.map(|group| (group.id.as_str(), group.name.as_str())).peekable();
     let form = forms.form(view, "join");
     html! {
         section.panel {
             header { h2 { (labels.groups) } }
-            @if names.is_empty() { div.body { p.soft { (labels.in_no_group) } } }
+            @if group_names.is_empty() { div.body { p.soft { (labels.in_no_group) } } }
             @else {
                 table.cards {
                     tbody {
@@ -155,13 +155,14 @@ fn render_password_form(
     let form = forms.form(view, "password");
     let own = view.caller().and_then(|caller| caller.user());
     let is_own = own.is_some_and(|own| own.id.to_string() == user.id);
+    let revokes_by_default = true;
     let fields = html! {
         @if is_own && user.password {
             (form.render_password_input("current", labels.current, "", "current-password"))
         }
         (form.render_password_input("password", labels.new_password, labels.password_help, "new-password"))
         (form.render_password_input("repeated", view.messages().cluster.repeat_password, "", "new-password"))
-        (tokens::render_revoke_tokens_checkbox(view, tokens, form.is_selected("revoke_tokens", "true", true)))
+        (tokens::render_revoke_tokens_checkbox(view, tokens, form.is_selected("revoke_tokens", "true", revokes_by_default)))
     };
     form.render_collapsible_form(labels.set_password, &fields, labels.set_it)
 }

@@ -19,7 +19,7 @@ pub(super) fn render_users_panel(
     groups: &[Group],
 ) -> Markup {
     let labels = &view.messages().permissions;
-    let may_add = view.is_allowed(Privilege::AccessModify.on(Resource::Access));
+    let may_modify = view.is_allowed(Privilege::AccessModify.on(Resource::Access));
     let mut users = Vec::from_iter(users);
     view.sort_rows(&mut users, |details, column| {
         (column == "user-name").then(|| SortKey::text(&details.user.name))
@@ -46,13 +46,13 @@ pub(super) fn render_users_panel(
                                 }
                                 td data-th=(labels.groups) { (details.all_groups().join(", ")) }
                                 td data-th=(labels.standing) { (render_account_status(view, details)) }
-                                td.do { @if may_add { (PermissionsPage::User(user.id.clone()).render_row_buttons(view)) } }
+                                td.do { @if may_modify { (PermissionsPage::User(user.id.clone()).render_row_buttons(view)) } }
                             }
                         }
                     }
                 }
             }
-            @if may_add { (render_add_user_form(view, forms, groups)) }
+            @if may_modify { (render_add_user_form(view, forms, groups)) }
         }
     }
 }

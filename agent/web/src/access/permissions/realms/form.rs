@@ -23,6 +23,7 @@ use crate::page::{render_checkbox, render_field};
 use crate::view::View;
 use crate::widgets::input::{FieldError, Input, bad_request};
 
+/// The options that are checkboxes.
 const FLAGS: [&str; 2] = ["autocreate", "enabled"];
 
 /// The fields of the form. `realm` is empty for a new realm.
@@ -147,7 +148,7 @@ fn render_form(
 
     let title =
         if realm.is_empty() { (labels.add)(type_label(kind)) } else { (labels.edit_title)(realm) };
-    let origins = match web_origin(fields.get("public_url")) {
+    let redirect_origins = match web_origin(fields.get("public_url")) {
         Some(public) => vec![public],
         None => {
             let urls = view.members().iter().filter_map(|member| member.web.as_deref());
@@ -156,7 +157,7 @@ fn render_form(
     };
     let name =
         realm_name(realm).or(realm_name(fields.get("name"))).unwrap_or_else(|_| "NAME".to_owned());
-    let redirect_urls = origins.iter().map(|origin| redirect_url(origin, &name));
+    let redirect_urls = redirect_origins.iter().map(|origin| redirect_url(origin, &name));
 
     let form = html! {
         (FieldError::render_general(view, located.as_ref()))

@@ -75,6 +75,7 @@ fn return_origin(realm: &RealmDetails, origin: Option<String>) -> Option<String>
     origin
 }
 
+/// Renders the page. `result` has the findings to list, or the error of the last action.
 async fn render_page(
     view: &View,
     realm: &RealmDetails,
