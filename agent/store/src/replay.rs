@@ -25,11 +25,12 @@ pub(super) struct JournalContents<V> {
     /// Whether a marker record was read. Every new journal ends with one, so a file without any has
     /// been truncated.
     pub(super) has_marker: bool,
+    /// The version vector as recorded, which may still cover lost changes.
     seen: BTreeMap<Writer, u64>,
     /// For each writer whose latest change was discarded: the signed id and hash of that change.
     heads_by_writer: BTreeMap<Writer, V>,
     /// The last full GC watermark record.
-    floor: Option<V>,
+    watermark_record: Option<V>,
     /// The garbage-collection rounds recorded after the last full watermark record.
     gc_rounds: Vec<V>,
     is_watermark_lost: bool,
@@ -47,7 +48,7 @@ impl<V> Default for JournalContents<V> {
             has_marker: false,
             seen: BTreeMap::new(),
             heads_by_writer: BTreeMap::new(),
-            floor: None,
+            watermark_record: None,
             gc_rounds: Vec::new(),
             is_watermark_lost: false,
             lost_changes: BTreeSet::new(),
@@ -97,7 +98,7 @@ impl<V> JournalContents<V> {
             }
             (RecordSubject::Floor, Some(value)) => {
                 self.clear_watermark();
-                self.floor = Some(value);
+                self.watermark_record = Some(value);
             }
             (RecordSubject::Cut, Some(value)) => self.gc_rounds.push(value),
             (RecordSubject::Floor | RecordSubject::Cut, None) => self.is_watermark_lost = true,
@@ -132,7 +133,7 @@ impl<V> JournalContents<V> {
     }
 
     fn clear_watermark(&mut self) {
-        self.floor = None;
+        self.watermark_record = None;
         self.is_watermark_lost = false;
         self.gc_rounds.clear();
     }
@@ -144,7 +145,7 @@ impl<V> JournalContents<V> {
 
     /// Returns the last full GC watermark record.
     pub(super) fn watermark_record(&self) -> Option<&V> {
-        self.floor.as_ref()
+        self.watermark_record.as_ref()
     }
 
     /// Returns the garbage-collection watermark. If a change was lost, it returns an empty one,
@@ -158,11 +159,11 @@ impl<V> JournalContents<V> {
             return Ok(watermark);
         }
         let unreadable = |error| io::Error::new(io::ErrorKind::InvalidData, error);
-        if let Some(record) = &self.floor {
+        if let Some(record) = &self.watermark_record {
             watermark = GcWatermark::decode(&fetch(record)?).map_err(unreadable)?;
         }
-        for cut in &self.gc_rounds {
-            watermark.add(&GcCertificate::decode(&fetch(cut)?).map_err(unreadable)?);
+        for round in &self.gc_rounds {
+            watermark.add(&GcCertificate::decode(&fetch(round)?).map_err(unreadable)?);
         }
         Ok(watermark)
     }
@@ -221,7 +222,7 @@ pub(super) struct Replay<V> {
     /// commit shows that it had been acknowledged.
     open: Option<OpenCommit<V>>,
     /// Whether there are unreadable bytes between the last complete commit and the next record.
-    gap: bool,
+    has_pending_gap: bool,
 }
 
 #[derive(Debug)]
@@ -237,7 +238,13 @@ struct OpenCommit<V> {
 impl<V> Replay<V> {
     /// Starts a replay at offset `start`, after the file header.
     pub(super) fn new(start: u64) -> Self {
-        Self { contents: JournalContents::default(), end: start, commit: 0, open: None, gap: false }
+        Self {
+            contents: JournalContents::default(),
+            end: start,
+            commit: 0,
+            open: None,
+            has_pending_gap: false,
+        }
     }
 
     /// Handles the next record, which spans the offsets `at` to `end`.
@@ -251,11 +258,11 @@ impl<V> Replay<V> {
             if starts_commit {
                 // Unreadable bytes before the first record of a commit count as damage, because
                 // they belonged to an earlier, acknowledged commit.
-                self.contents.unidentified_regions += usize::from(self.gap);
+                self.contents.unidentified_regions += usize::from(self.has_pending_gap);
                 self.end = at;
             }
-            let gaps = usize::from(self.gap && !starts_commit);
-            self.gap = false;
+            let gaps = usize::from(self.has_pending_gap && !starts_commit);
+            self.has_pending_gap = false;
             OpenCommit {
                 commit: position.commit,
                 records: Vec::new(),
@@ -281,7 +288,7 @@ impl<V> Replay<V> {
                 open.is_intact = false;
                 open.gaps += 1;
             }
-            None => self.gap = true,
+            None => self.has_pending_gap = true,
         }
     }
 
@@ -292,8 +299,9 @@ impl<V> Replay<V> {
         for (subject, value) in open.records {
             self.contents.apply_record(subject, value);
         }
-        let lacks_end = usize::from(!open.has_last_record && open.gaps == 0);
-        self.contents.unidentified_regions += open.gaps + lacks_end;
+        // A missing end counts as one region, unless a gap already accounts for it.
+        let missing_end = usize::from(!open.has_last_record && open.gaps == 0);
+        self.contents.unidentified_regions += open.gaps + missing_end;
         self.end = open.end;
         self.commit = open.commit;
     }

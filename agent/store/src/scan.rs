@@ -50,14 +50,14 @@ type ParseHeader = fn(&[u8], u64) -> Option<RecordHeader>;
 /// Like [`scan_journal`], for the records in a byte range, in the format that `parse` reads.
 pub(super) fn scan_records<V>(
     file: &File,
-    Range { start, end: len }: Range<u64>,
+    Range { start, end: scan_end }: Range<u64>,
     parse: ParseHeader,
     mut convert_value: impl FnMut(&[u8], ValueLocation) -> V,
 ) -> io::Result<JournalScan<V>> {
     let mut scanned = JournalScan { replay: Replay::new(start), records: 0 };
-    let mut window = Window { file, len, at: start, bytes: Vec::new() };
+    let mut window = Window { file, scan_end, start, bytes: Vec::new() };
     let mut at = start;
-    while at < len {
+    while at < scan_end {
         let Some(head) = parse(window.read_at(at, HEAD_AND_KEY_MAX)?, at) else {
             scanned.replay.on_gap();
             at = find_next_record_header(&mut window, parse, at + 1)?;
@@ -67,7 +67,7 @@ pub(super) fn scan_records<V>(
         let located = ValueLocation { at: value_at, len: head.value_len };
         let bytes = window.read_at(value_at, head.value_len)?;
         let value = head.matches_value_checksum(bytes).then(|| convert_value(bytes, located));
-        let end = len.min(value_at + head.value_len as u64);
+        let end = scan_end.min(value_at + head.value_len as u64);
         // The header checksum is valid, so the length is correct and the next record follows the
         // value, even a damaged one.
         scanned.records += 1;
@@ -83,7 +83,7 @@ fn find_next_record_header(
     parse: ParseHeader,
     mut at: u64,
 ) -> io::Result<u64> {
-    while at < window.len {
+    while at < window.scan_end {
         if parse(window.read_at(at, HEAD_AND_KEY_MAX)?, at).is_some() {
             break;
         }
@@ -95,23 +95,25 @@ fn find_next_record_header(
 /// A buffered window of the file.
 struct Window<'a> {
     file: &'a File,
-    len: u64,
-    at: u64,
+    /// The offset at which the file is treated as ending.
+    scan_end: u64,
+    /// The file offset of `bytes`.
+    start: u64,
     bytes: Vec<u8>,
 }
 
 impl Window<'_> {
     /// Returns `count` bytes from offset `at`, or fewer at the end of the file.
     fn read_at(&mut self, at: u64, count: usize) -> io::Result<&[u8]> {
-        let left = usize::try_from(self.len.saturating_sub(at)).unwrap_or(usize::MAX);
+        let left = usize::try_from(self.scan_end.saturating_sub(at)).unwrap_or(usize::MAX);
         let count = count.min(left);
-        let end = self.at + self.bytes.len() as u64;
-        if at < self.at || at + count as u64 > end {
+        let end = self.start + self.bytes.len() as u64;
+        if at < self.start || at + count as u64 > end {
             self.bytes.resize(count.max(WINDOW_BYTES).min(left), 0);
-            self.at = at;
+            self.start = at;
             self.file.read_exact_at(&mut self.bytes, at)?;
         }
-        let from = usize::try_from(at - self.at).expect("the window holds it");
+        let from = usize::try_from(at - self.start).expect("the window holds it");
         Ok(&self.bytes[from..from + count])
     }
 }

@@ -68,7 +68,7 @@ impl Session {
 
         let mut shown = None;
         loop {
-            // The guard writes its last status before it ends, so it is looked for first.
+            // The guard writes its last status before it ends, so check that it runs before reading.
             let is_running = is_guard_running().unwrap_or(true);
             let status = files::read_json(STATUS)?;
             if !is_running {

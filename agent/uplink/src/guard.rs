@@ -36,7 +36,7 @@ pub const GUARD: &str = "@uplink-guard";
 pub(crate) const AFTER_STOP: &str = "after-stop";
 const AT_BOOT: &str = "at-boot";
 
-/// The files through which `setup` talks to the guard. It holds the lock for as long as it lives.
+/// The files through which `setup` talks to the guard. `setup` holds the lock while it lives.
 pub(crate) const RUN_DIR: &str = "/run/peerage-uplink";
 pub(crate) const LOCK: &str = "/run/peerage-uplink/lock";
 pub(crate) const REQUEST: &str = "/run/peerage-uplink/request.json";
@@ -125,9 +125,10 @@ fn attempt(transaction: &Transaction) -> Result<(), AbortError> {
         file.write()?;
     }
     for step in change.generate.iter().chain(&change.new.start) {
-        match step.run() {
-            Err(error) if !step.may_fail => return Err(error.into()),
-            _ => {}
+        if let Err(error) = step.run()
+            && !step.may_fail
+        {
+            return Err(error.into());
         }
     }
 
@@ -148,7 +149,7 @@ fn attempt(transaction: &Transaction) -> Result<(), AbortError> {
 fn wait_for_confirmation() -> Result<(), AbortError> {
     let deadline = Instant::now() + CONFIRM_TIMEOUT + CONFIRM_GRACE;
     while Instant::now() < deadline {
-        // The client may answer and then end, so it is looked for first.
+        // The client may answer and then end, so check that it lives before reading.
         let is_alive = is_client_alive();
         match files::read_json(ANSWER)? {
             Some(true) => return Ok(()),
@@ -182,12 +183,13 @@ fn roll_back(transaction: &Transaction, reason: &AbortError) -> Result<(), Uplin
 
     let interface = &change.old.interface;
     let check = Check { interface, card: &change.card, expected: before, peers };
-    let mut remaining = check.wait(REPAIR_DELAY, || true);
+    let keep_waiting = || true;
+    let mut remaining = check.wait(REPAIR_DELAY, keep_waiting);
     if !remaining.is_empty() {
         let network = Network::read().unwrap_or_default();
-        let now = Snapshot::take(&network, interface, &change.card).unwrap_or_default();
-        run_all(&before.repairs(&now, interface));
-        remaining = check.wait(VERIFY_TIMEOUT, || true);
+        let current = Snapshot::take(&network, interface, &change.card).unwrap_or_default();
+        run_all(&before.repairs(&current, interface));
+        remaining = check.wait(VERIFY_TIMEOUT, keep_waiting);
     }
     for port in &before.guest_ports {
         log_failure(Step::optional(&format!("ip link set dev {port} master {interface}")).run());
@@ -237,6 +239,7 @@ fn log_failure(outcome: Result<(), UplinkError>) {
 /// The conditions under which an interface counts as working.
 struct Check<'t> {
     interface: &'t str,
+    /// The network card: `interface` itself, or a port of it.
     card: &'t str,
     expected: &'t Snapshot,
     peers: &'t BTreeSet<IpAddr>,
@@ -267,14 +270,15 @@ impl Check<'_> {
             Ok(network) => network,
             Err(error) => return vec![error.to_string()],
         };
-        let Some((device, now)) =
+        let Some((device, current)) =
             network.device(interface).zip(Snapshot::take(&network, interface, card))
         else {
             return vec![format!("{interface} does not exist")];
         };
-        *silent = &*silent - &probe(device, silent);
+        let answering = probe(device, silent);
+        silent.retain(|peer| !answering.contains(peer));
 
-        let mut differences = self.expected.differences(&now);
+        let mut differences = self.expected.differences(&current);
         if interface != card {
             match network.ports(interface).find(|port| port.name == card) {
                 None => differences.push(format!("{card} is not a port of {interface}")),

@@ -43,8 +43,8 @@ impl Ini {
             if let Some(name) = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
                 let name = name.to_owned();
                 sections.push(Section { name, path: path.to_owned(), line, entries: Vec::new() });
-            } else if let Some(((key, value), section)) =
-                text.split_once('=').zip(sections.last_mut())
+            } else if let Some((key, value)) = text.split_once('=')
+                && let Some(section) = sections.last_mut()
             {
                 let key = key.trim().to_owned();
                 section.entries.push(Entry { key, value: value.trim().to_owned(), line });

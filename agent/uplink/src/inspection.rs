@@ -85,6 +85,7 @@ impl BridgePlan {
         lines
     }
 
+    /// Returns the state that the bridge must reach, given the card's state `before`.
     fn expectation(&self, before: &Snapshot) -> Snapshot {
         let mut expected = before.clone();
         expected.addresses.retain(|address| !self.conversion.replaced.contains(&address.ip));
@@ -170,7 +171,8 @@ fn plan(
         return Err(Obstacle::NameTaken { bridge: bridge.to_owned() }.into());
     }
     obstacles::check_device(network, card)?;
-    let provider = match obstacles::check_hosting(network, card) {
+    // On a rented host, a user who names the bridge gets a warning instead of a refusal.
+    let hosting_evidence = match obstacles::check_hosting(network, card) {
         Ok(()) => None,
         Err(Obstacle::Hosted { evidence }) if request.bridge.is_some() => Some(evidence),
         Err(obstacle) => return Err(obstacle.into()),
@@ -179,7 +181,7 @@ fn plan(
 
     let snapshot = Snapshot::take(network, &card.name, &card.name).ok_or(Obstacle::NoUplink)?;
     let mut conversion = managers::convert(&Uplink { network, card, snapshot: &snapshot, bridge })?;
-    conversion.notes.extend(provider.map(|evidence| {
+    conversion.notes.extend(hosting_evidence.map(|evidence| {
         format!(
             "WARNING: this host seems to be rented ({evidence}), and a provider may lock it once a \
              VM uses the bridge"
@@ -207,7 +209,8 @@ fn carries_uplink(bridge: &Device, uplink: Option<&Device>) -> bool {
     uplink.is_some_and(|uplink| uplink.name == bridge.name || uplink.is_stacked_on(&bridge.name))
 }
 
-/// Returns the best bridge that leads to other hosts.
+/// Returns a bridge that leads to other hosts: the one that carries the uplink, or else preferably
+/// the default one. `recorded` is the bridge that setup has made.
 fn find_bridge<'n>(
     network: &'n Network,
     uplink: Option<&Device>,
@@ -227,6 +230,7 @@ fn has_external_port(network: &Network, bridge: &Device) -> bool {
     let is_managed = bridge.alias.starts_with("peerage:");
     let mut ports = network.ports(&bridge.name).filter(|port| port.operstate != "DOWN");
     ports.any(|port| match port.kind() {
+        // A physical card has no kind.
         None | Some("bond" | "team") => true,
         Some("vlan") => !is_managed,
         Some(_) => false,

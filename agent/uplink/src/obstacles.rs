@@ -69,6 +69,7 @@ pub(crate) fn check_device(network: &Network, card: &Device) -> Result<(), Obsta
     // A VLAN keeps working on a bridge port, unless its parent is recreated.
     let stacked = network.stacked_on(&name).find(|device| match device.kind() {
         Some("vlan") => false,
+        // The two ends of a veth pair name each other as their parent.
         Some("veth") => !(device.is_stacked_on(&name) && card.is_stacked_on(&device.name)),
         _ => true,
     });
@@ -117,7 +118,7 @@ fn address_evidence(network: &Network, card: &Device) -> Option<String> {
 fn is_public(ip: Ipv4Addr) -> bool {
     let [first, second, ..] = ip.octets();
     // Shared address space (RFC 6598), and the range for benchmarks (RFC 2544).
-    let is_reserved = first == 100 && second & 0xc0 == 64 || first == 198 && second & 0xfe == 18;
+    let is_reserved = matches!((first, second), (100, 64..=127) | (198, 18..=19));
     !(ip.is_private() || ip.is_link_local() || ip.is_documentation() || is_reserved)
 }
 

@@ -51,7 +51,8 @@ pub(crate) fn find_peers(
 
     let mut answering = BTreeSet::new();
     for round in 0..ROUNDS_MAX {
-        if answering == targets || round >= ROUNDS_MIN && !answering.is_empty() {
+        let has_enough_answers = round >= ROUNDS_MIN && !answering.is_empty();
+        if answering == targets || has_enough_answers {
             break;
         }
         answering.extend(probe(interface, &targets));
@@ -105,12 +106,12 @@ fn read_replies(socket: &UdpSocket) -> BTreeSet<IpAddr> {
     while Instant::now() < deadline
         && let Ok((length, sender)) = socket.recv_from(&mut packet)
     {
-        // Only an IPv4 socket delivers the IP header.
-        let (offset, reply) = match sender {
+        // Only an IPv4 socket delivers the IP header. Its IHL field counts 4-byte words.
+        let (header_len, reply_type) = match sender {
             SocketAddr::V4(_) => (usize::from(packet[0] & 0x0f) * 4, ECHO_REPLY_V4),
             SocketAddr::V6(_) => (0, ECHO_REPLY_V6),
         };
-        if packet[..length].get(offset) == Some(&reply) {
+        if packet[..length].get(header_len) == Some(&reply_type) {
             senders.insert(sender.ip());
         }
     }

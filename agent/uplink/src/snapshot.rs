@@ -123,8 +123,8 @@ impl Snapshot {
         for device in [main].into_iter().chain(network.stacked_on(card)) {
             let vlan = (device.name != interface).then(|| device.name.clone());
             for address in &device.addresses {
-                let is_transient =
-                    address.temporary || address.tentative || address.dynamic && address.deprecated;
+                let is_expiring = address.dynamic && address.deprecated;
+                let is_transient = address.temporary || address.tentative || is_expiring;
                 let Some(ip) = address.local else { continue };
                 if address.scope != "link" && !is_transient {
                     let lifetime = address.dynamic.then_some(address.valid_life_time);
@@ -170,35 +170,36 @@ impl Snapshot {
         Self { mac: self.mac, mtu: self.mtu, addresses, ..Self::default() }
     }
 
-    /// Describes everything of this snapshot that `now` lacks.
-    pub(crate) fn differences(&self, now: &Self) -> Vec<String> {
+    /// Describes everything of this snapshot that `current` lacks.
+    pub(crate) fn differences(&self, current: &Self) -> Vec<String> {
         let mut differences = Vec::new();
-        if now.mac != self.mac {
-            differences.push(format!("the MAC address is {} instead of {}", now.mac, self.mac));
+        if current.mac != self.mac {
+            differences.push(format!("the MAC address is {} instead of {}", current.mac, self.mac));
         }
-        if now.mtu != self.mtu {
-            differences.push(format!("the MTU is {} instead of {}", now.mtu, self.mtu));
+        if current.mtu != self.mtu {
+            differences.push(format!("the MTU is {} instead of {}", current.mtu, self.mtu));
         }
-        for address in self.addresses.iter().filter(|address| !address.is_in(now)) {
+        for address in self.addresses.iter().filter(|address| !address.is_in(current)) {
             differences.push(format!("the address {address} is missing"));
         }
-        for route in self.routes.iter().filter(|route| !route.is_in(now)) {
+        for route in self.routes.iter().filter(|route| !route.is_in(current)) {
             differences.push(format!("the route {route} is missing"));
         }
-        if differences.is_empty() && self.has_best_default_route && !now.has_best_default_route {
+        if differences.is_empty() && self.has_best_default_route && !current.has_best_default_route
+        {
             differences.push("another interface has the preferred default route".to_owned());
         }
-        for entry in self.dns.difference(&now.dns) {
+        for entry in self.dns.difference(&current.dns) {
             differences.push(format!("the resolver lacks `{entry}`"));
         }
         differences
     }
 
-    /// Returns the commands that add the addresses and routes that `now` lacks. A network manager
+    /// Returns the commands that add the addresses and routes that `current` lacks. A network manager
     /// does not restore what was added by hand, or a lease whose server is down.
-    pub(crate) fn repairs(&self, now: &Self, interface: &str) -> Vec<Step> {
+    pub(crate) fn repairs(&self, current: &Self, interface: &str) -> Vec<Step> {
         let mut lines = vec![format!("ip link set dev {interface} up")];
-        for address in self.addresses.iter().filter(|address| !address.is_in(now)) {
+        for address in self.addresses.iter().filter(|address| !address.is_in(current)) {
             let device = address.vlan.as_deref().unwrap_or(interface);
             let mut line = format!("ip address add {address} dev {device}");
             if let Some(seconds) = address.lifetime {
@@ -207,7 +208,7 @@ impl Snapshot {
             lines.push(line);
         }
 
-        let mut routes = Vec::from_iter(self.routes.iter().filter(|route| !route.is_in(now)));
+        let mut routes = Vec::from_iter(self.routes.iter().filter(|route| !route.is_in(current)));
         // A gateway may be reachable only through one of the other routes.
         routes.sort_by_key(|route| route.gateway.is_some());
         for route in routes {

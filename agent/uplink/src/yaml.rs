@@ -74,7 +74,8 @@ impl Map {
     /// Parses a file with at most one document. Comments are dropped, and aliases are expanded.
     pub(crate) fn parse(path: &Path, text: &str) -> Result<Self, Obstacle> {
         let parser = Parser::new_from_str(text);
-        let mut reader = Reader { parser, path, anchors: BTreeMap::new(), nodes: 0, line: 1 };
+        let mut reader =
+            Reader { parser, path, anchors: BTreeMap::new(), aliased_nodes: 0, line: 1 };
         let mut root = None;
         loop {
             match reader.next_event()? {
@@ -147,7 +148,8 @@ struct Reader<'t> {
     parser: Parser<'t, StrInput<'t>>,
     path: &'t Path,
     anchors: BTreeMap<usize, Node>,
-    nodes: usize,
+    /// The number of nodes that aliases have expanded to.
+    aliased_nodes: usize,
     line: usize,
 }
 
@@ -164,7 +166,7 @@ impl<'t> Reader<'t> {
     }
 
     fn read_node(&mut self, event: Event<'t>, depth: usize) -> Result<Node, Obstacle> {
-        if depth > DEPTH_MAX || self.nodes > NODES_MAX || event.tag().is_some() {
+        if depth > DEPTH_MAX || self.aliased_nodes > NODES_MAX || event.tag().is_some() {
             return Err(self.error("this value has a tag, or is too large"));
         }
         let anchor = event.anchor_id();
@@ -172,7 +174,7 @@ impl<'t> Reader<'t> {
             Event::Alias { anchor_id, .. } => {
                 let node = self.anchors.get(&anchor_id).cloned();
                 let node = node.ok_or_else(|| self.error("an alias refers to its own anchor"))?;
-                self.nodes += node.count();
+                self.aliased_nodes += node.count();
                 return Ok(node);
             }
             Event::Scalar { value, style: ScalarStyle::Plain { .. }, .. }

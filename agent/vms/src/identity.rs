@@ -106,7 +106,8 @@ impl Vms {
         let Some(membership) = self.0.node.membership() else { return Ok(()) };
         for host in hosts.iter().filter(|host| **host != membership.me) {
             let access = membership.replica.views().borrow().access.clone();
-            if access.pve_hosts().vms().edit(vm.as_str(), membership.me, *host).is_some() {
+            let missing_link = access.pve_hosts().vms().edit(vm.as_str(), membership.me, *host);
+            if missing_link.is_some() {
                 self.extend_identity_to_peer(&membership, vm, *host).await?;
             }
         }
@@ -176,7 +177,8 @@ impl Vms {
         let listings = self.0.guests.fetch_guests(hosts).await;
         let mut presence = Presence::Absent;
         for host in hosts {
-            let Some(listing) = listings.get(host).filter(|listing| listing.age.is_none()) else {
+            let fresh_listing = listings.get(host).filter(|listing| listing.age.is_none());
+            let Some(listing) = fresh_listing else {
                 presence = Presence::Unknown;
                 continue;
             };
@@ -184,9 +186,9 @@ impl Vms {
                 return Presence::Listed;
             }
             let mut sources = listing.inventory.sources.iter();
-            if !sources
-                .any(|status| status.source.engine == guest.engine && status.health == Health::Ok)
-            {
+            let engine_answers = sources
+                .any(|status| status.source.engine == guest.engine && status.health == Health::Ok);
+            if !engine_answers {
                 presence = Presence::Unknown;
             }
         }

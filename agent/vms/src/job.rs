@@ -112,6 +112,7 @@ impl Vms {
             job.report(&format!("the record of restored copies cannot be updated: {error}"));
         }
 
+        // The health status says whether any VM has a minimum memory.
         if vm.hardware.min_memory.is_some_and(|minimum| minimum.0 > 0) {
             self.0.health.request_check();
         }
@@ -232,10 +233,11 @@ fn is_listed_as(guest: &Guest, vm: &VmDetails) -> bool {
     let expected_macs = Guest { macs, ..guest.clone() }.bounded().macs;
     let is_running = !guest.state.is_off();
     let starts_at_boot = guest.manager.is_some();
+    let expects_autostart = vm.onboot && vm.failover.is_none();
     let expected_name = Guest { name: vm.name.clone(), ..guest.clone() }.bounded().name;
     guest.state != State::Starting
         && guest.name == expected_name
         && is_running == vm.running
-        && starts_at_boot == (vm.onboot && vm.failover.is_none())
+        && starts_at_boot == expects_autostart
         && guest.macs == expected_macs
 }

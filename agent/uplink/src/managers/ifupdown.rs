@@ -94,6 +94,7 @@ pub(super) fn convert(uplink: &Uplink<'_>) -> Result<Conversion, UplinkError> {
     Ok(conversion)
 }
 
+/// Returns the steps that start and stop `interface`, which is the card or the bridge.
 fn side(uplink: &Uplink<'_>, interface: &str) -> Side {
     let card = &uplink.card.name;
     let vlans = uplink.network.stacked_on(card).map(|vlan| vlan.name.as_str());
@@ -191,6 +192,7 @@ fn sourced_files(line: &Line) -> Result<Vec<PathBuf>, Obstacle> {
         }));
     }
     if is_dir {
+        // `source-directory` reads only the files with plain names: see interfaces(5).
         paths = paths.iter().flat_map(files::list).collect();
         paths.retain(|path| {
             files::file_name(path).chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
@@ -223,6 +225,7 @@ fn owner_of(line: &Line) -> Result<Owner, Obstacle> {
 
     let command = line.words[1..].join(" ");
     let is_simple = !command.trim_end_matches("|| true").contains([';', '|', '&', '`', '(']);
+    // The object of an `ip` command, which may be abbreviated, as in `ip r add`.
     let object = line.words.iter().skip(2).find(|word| !word.starts_with('-'));
     let is_about_addresses = object.is_some_and(|object| {
         ["route", "address", "rule"].iter().any(|name| name.starts_with(object.as_str()))
@@ -264,7 +267,8 @@ pub(super) fn rewrite(
     let mut port_options = String::new();
     let mut is_in_card = false;
     for (index, line) in lines.iter().enumerate() {
-        if line.ends_stanza() || line.number == 1 {
+        let starts_file = line.number == 1;
+        if line.ends_stanza() || starts_file {
             is_in_card = line.word(0) == "iface" && is_card(line.word(1));
         }
         if line.words.is_empty() {
@@ -276,6 +280,7 @@ pub(super) fn rewrite(
         } else if line.word(0) == "mapping" || line.word(0) == "rename" {
             return Err(line.refuse(format!("{} is not supported", line.word(0))));
         } else if line.is_auto_list() && line.words.iter().any(|word| is_card(word)) {
+            // Drops the card's labels, and the whole line if only its keyword remains.
             let kept = line.words.iter().filter(|word| *word == card || !is_card(word));
             let kept = Vec::from_iter(kept.map(String::as_str));
             texts[index] = if kept.len() > 1 { kept.join(" ") + "\n" } else { String::new() };
@@ -311,7 +316,7 @@ pub(super) fn rewrite(
     Ok(changed_files(lines, &texts))
 }
 
-/// Checks that the bridge can take over the stanza that starts with `header`.
+/// Checks that the bridge can take over the stanza with this `header`: `iface NAME FAMILY METHOD`.
 fn check_stanza(header: &Line, lines: &[Line]) -> Result<(), Obstacle> {
     let is_known = matches!(header.word(2), "inet" | "inet6")
         && matches!(header.word(3), "static" | "dhcp" | "auto" | "manual");

@@ -44,7 +44,7 @@ pub(crate) struct Conversion {
     pub(crate) tools: Vec<Tool>,
     /// Further lines for the plan.
     pub(crate) notes: Vec<String>,
-    /// The autoconfigured addresses that the bridge will have others in place of.
+    /// The autoconfigured addresses that the bridge cannot keep. It gets new ones.
     pub(crate) replaced: Vec<IpAddr>,
 }
 
@@ -109,7 +109,7 @@ pub(crate) fn convert(uplink: &Uplink<'_>) -> Result<Conversion, UplinkError> {
     ];
     let mut active =
         candidates.into_iter().filter_map(|(name, is_active)| is_active.then_some(name));
-    if let Some((first, second)) = active.next().zip(active.next()) {
+    if let (Some(first), Some(second)) = (active.next(), active.next()) {
         return Err(Obstacle::SeveralManagers { card, first, second }.into());
     }
 
@@ -122,6 +122,7 @@ pub(crate) fn convert(uplink: &Uplink<'_>) -> Result<Conversion, UplinkError> {
             Some(id) => netplan::convert_for_network_manager(uplink, id, &profile)?,
             None => network_manager::convert(uplink, &profile)?,
         },
+        // Only ifupdown2 has `ifreload`.
         _ if is_installed("ifreload") => return Err(Obstacle::Ifupdown2 { card }.into()),
         _ if has_ifupdown => ifupdown::convert(uplink)?,
         _ => return Err(Obstacle::NoManager { card }.into()),

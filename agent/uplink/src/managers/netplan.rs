@@ -30,6 +30,7 @@ const SHARED_KEYS: &str = "mtu optional";
 const PORT_KEYS: &str =
     "renderer match set-name macaddress wakeonlan emit-lldp interfaces parameters id link";
 
+/// The keys that lead to a definition's raw NetworkManager settings.
 const PASSTHROUGH: [&str; 2] = ["networkmanager", "passthrough"];
 
 const CHANGED_HEADER: &str = "# Changed by `peerage setup`. `peerage setup --undo` restores it.\n";
@@ -132,13 +133,15 @@ pub(super) fn rewrite(
 
     // Bridging every card that a pattern matches could make a loop. So that definition stays, and the
     // card gets its own, whose generated file sorts first.
-    let patterns = Vec::from_iter(defining.iter().filter_map(|(.., found)| found.map(&["match"])));
-    let is_shared = !patterns.is_empty()
-        && !patterns.iter().any(|pattern| {
-            pattern.get("macaddress").is_some() || pattern.text("name") == Some(card.as_str())
-        });
+    let patterns =
+        Vec::from_iter(defining.iter().filter_map(|(.., definition)| definition.map(&["match"])));
+    let matches_only_card = patterns.iter().any(|pattern| {
+        pattern.get("macaddress").is_some() || pattern.text("name") == Some(card.as_str())
+    });
+    let is_shared = !patterns.is_empty() && !matches_only_card;
     let port_id = if is_shared { format!("0-{card}") } else { id.to_owned() };
-    if is_shared && (renderer != "networkd" || port_id.as_str() >= id) {
+    let port_takes_precedence = renderer == "networkd" && port_id.as_str() < id;
+    if is_shared && !port_takes_precedence {
         return Err(Obstacle::at(&last_path, 1, format!("{id} can match several cards")));
     }
 

@@ -29,6 +29,12 @@ pub(super) const BRIDGE_KEYS: [&str; 7] =
 /// What NetworkManager adds to the metric of a default route without Internet access.
 const METRIC_PENALTY: u32 = 20_000;
 
+/// The value of `route-metric` that selects the default for the type of device.
+const AUTOMATIC_METRIC: &str = "-1";
+
+/// The highest `autoconnect-priority`.
+const PRIORITY_MAX: u32 = 999;
+
 /// The profile that is active on a card.
 #[derive(Debug, Default)]
 pub(super) struct Profile {
@@ -99,7 +105,7 @@ impl Profile {
         });
         if let Some(metric) = automatic.map(|route| route.metric % METRIC_PENALTY).next() {
             for section in ["ipv4", "ipv6"] {
-                if self.property(&format!("{section}.route-metric")) == Some("-1") {
+                if self.property(&format!("{section}.route-metric")) == Some(AUTOMATIC_METRIC) {
                     pins.push(Pin::new(section, "route-metric", metric));
                 }
             }
@@ -112,6 +118,7 @@ impl Profile {
             IpAddr::V6(ip) => Some(ip),
             IpAddr::V4(_) => None,
         }));
+        // Global addresses sort first, so the token keeps one of those.
         slaac.sort_by_key(Ipv6Addr::is_unique_local);
         if let Some(token) = slaac.first().map(interface_id) {
             pins.push(Pin::new("ipv6", "addr-gen-mode", "eui64"));
@@ -128,6 +135,7 @@ impl Profile {
     }
 }
 
+/// Parses `name:value` lines. `DHCP6.OPTION[1]:iaid = 7` becomes the property `DHCP6.iaid`.
 pub(super) fn parse_properties(listing: &str) -> BTreeMap<String, String> {
     let mut properties = BTreeMap::new();
     for (name, value) in listing.lines().filter_map(|line| line.split_once(':')) {
@@ -217,9 +225,9 @@ pub(super) fn convert(uplink: &Uplink<'_>, profile: &Profile) -> Result<Conversi
     // A profile that may serve other cards too stays as it is.
     let is_for_card = original.get("connection", "interface-name") == Some(card)
         || original.get("ethernet", "mac-address").is_some();
-    let is_edited = is_for_card && profile.file.starts_with(PROFILE_DIR);
+    let edits_in_place = is_for_card && profile.file.starts_with(PROFILE_DIR);
     let bridge_uuid = new_uuid()?;
-    let port_uuid = if is_edited { profile.uuid.clone() } else { new_uuid()? };
+    let port_uuid = if edits_in_place { profile.uuid.clone() } else { new_uuid()? };
     let mut conversion = new_conversion(
         "NetworkManager",
         uplink,
@@ -233,7 +241,7 @@ pub(super) fn convert(uplink: &Uplink<'_>, profile: &Profile) -> Result<Conversi
         master.set(section, key, value);
     }
     conversion.write(profile_path(bridge), format!("{HEADER}{master}"), PRIVATE)?;
-    if is_edited {
+    if edits_in_place {
         conversion.write(&profile.file, port.to_string().trim_start().to_owned(), PRIVATE)?;
         return Ok(conversion);
     }
@@ -242,7 +250,7 @@ pub(super) fn convert(uplink: &Uplink<'_>, profile: &Profile) -> Result<Conversi
     port.set("connection", "id", &name);
     port.set("connection", "uuid", port_uuid);
     port.set("connection", "interface-name", card);
-    port.set("connection", "autoconnect-priority", 999);
+    port.set("connection", "autoconnect-priority", PRIORITY_MAX);
     port.remove("connection", "multi-connect");
     conversion.write(profile_path(&name), format!("{HEADER}{port}"), PRIVATE)?;
     if is_for_card && profile.file.starts_with("/run") {

@@ -27,7 +27,8 @@ const BUSY_DELAY: Duration = Duration::from_secs(10);
 struct RetryState {
     job: BackupJob,
     done_ms: u64,
-    count: u32,
+    /// The number of attempts that have run a task.
+    tries: u32,
     /// The earliest time for the next attempt.
     next_at: Instant,
 }
@@ -62,7 +63,7 @@ impl AttemptQueue {
         self.retries.entry(key.clone()).or_insert_with(|| RetryState {
             job: run.job.clone(),
             done_ms: run.done_ms,
-            count: 0,
+            tries: 0,
             next_at: Instant::now(),
         });
         self.running.spawn(async move { (key, vms.attempt_run(run).await) });
@@ -101,8 +102,8 @@ impl AttemptQueue {
         let Some(retry) = self.retries.get_mut(key) else { return };
         match end {
             AttemptEnd::Tried => {
-                retry.next_at = Instant::now() + RETRY.wait(retry.count);
-                retry.count += 1;
+                retry.next_at = Instant::now() + RETRY.wait(retry.tries);
+                retry.tries += 1;
             }
             AttemptEnd::Postponed => retry.next_at = Instant::now() + BUSY_DELAY,
         }

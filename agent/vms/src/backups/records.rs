@@ -93,7 +93,8 @@ impl Vms {
             let backups: Vec<_> =
                 report.backups.iter().filter(|backup| backup.id.uuid == vm).cloned().collect();
             let was_requested = vm_filter.as_ref().is_none_or(|filter| filter == vm.as_str());
-            let list_covers_vm = !backups.is_empty() || (!report.is_partial && was_requested);
+            let is_fully_listed = was_requested && !report.is_partial;
+            let list_covers_vm = !backups.is_empty() || is_fully_listed;
 
             let problem = match self.find_in_listing(&recorded, &backups, list_covers_vm) {
                 Finding::NoChange => continue,

@@ -89,8 +89,8 @@ impl<'a> Coordinator<'a> {
         let mut guest_changes = self.vms.0.guests.changes();
         loop {
             match self.run_pass().await {
-                Ok(true) => {}
-                Ok(false) => return,
+                Ok(is_needed) if !is_needed => return,
+                Ok(_) => {}
                 Err(error) => debug!(%error, "the settings cannot be read for failover"),
             }
             tokio::select! {
@@ -107,7 +107,7 @@ impl<'a> Coordinator<'a> {
         }
     }
 
-    /// Returns whether there is any reason to go on.
+    /// Acts on the supervisors' reports, and returns whether this host still needs failover.
     async fn run_pass(&mut self) -> Result<bool, ApiError> {
         let records = self.vms.failover_records().await?;
         if Instant::now() >= self.next_settings_at {
@@ -120,15 +120,15 @@ impl<'a> Coordinator<'a> {
             supervisor.set_view(self.cluster_view(storage, &records));
             reports.extend(supervisor.report().map(|report| (storage.clone(), report)));
         }
-        let is_complete = reports.len() == self.supervisors.len();
+        let have_all_reported = reports.len() == self.supervisors.len();
         reports.retain(|_, report| report.is_needed);
         let is_allowed = self.host.as_ref().is_some_and(|(host, _)| host.is_allowed);
-        let is_needed =
-            !reports.is_empty() || !is_complete || (self.supervisors.is_empty() && is_allowed);
+        let awaits_storage = is_allowed && self.supervisors.is_empty();
+        let is_needed = !reports.is_empty() || !have_all_reported || awaits_storage;
 
         self.jobs.advance(self.vms, &mut reports);
         self.notices.update(self.vms.0.node.notices(), &reports, records.disarmed.is_some());
-        if is_complete {
+        if have_all_reported {
             self.update_entry(&records, is_needed.then_some(&reports)).await;
         }
         self.vms.0.failover.storages.send_replace(reports);
@@ -209,7 +209,8 @@ impl<'a> Coordinator<'a> {
         view
     }
 
-    /// Updates this node's replicated entry. It stays as it is during an outage of a storage.
+    /// Makes this node's replicated entry list the storages of `reports`, or removes it if that is
+    /// `None`. It stays as it is during an outage of a storage.
     async fn update_entry(
         &self,
         records: &FailoverRecords,

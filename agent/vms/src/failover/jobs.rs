@@ -56,6 +56,7 @@ pub(super) struct FailoverJobs {
 struct Attempt {
     /// `None` once the result has been collected.
     result: Option<oneshot::Receiver<Result<(), ApiError>>>,
+    /// When the result was collected. It has no meaning until then.
     ended_at: Instant,
     /// How many takeovers in a row have failed, and why the last one has.
     failures: u32,
@@ -162,10 +163,7 @@ impl FailoverJobs {
 
 impl Attempt {
     fn may_be_repeated(&self) -> bool {
-        let pause = match self.failures.checked_sub(1) {
-            Some(retries) => RETRY.wait(retries),
-            None => SETTLE_TIME,
-        };
+        let pause = if self.failures == 0 { SETTLE_TIME } else { RETRY.wait(self.failures - 1) };
         self.result.is_none() && self.ended_at.elapsed() >= pause
     }
 }
@@ -190,7 +188,8 @@ impl FailoverWork {
     async fn run(self) -> Result<(), ApiError> {
         let result = self.run_as_task().await;
         if result.is_ok() && self.vm.wanted == WantedState::Running {
-            sleep(Duration::from_secs(self.vm.startup.up.unwrap_or(0).into())).await;
+            let next_start_delay = Duration::from_secs(self.vm.startup.up.unwrap_or(0).into());
+            sleep(next_start_delay).await;
         }
         self.queue.send_if_modified(|queue| queue.remove(&queue_entry(&self.vm)));
         result
@@ -199,7 +198,7 @@ impl FailoverWork {
     async fn run_as_task(&self) -> Result<(), ApiError> {
         let context = self.vms.failover_context().await?;
         let is_takeover = self.vm.due == Some(DueWork::TakeOver);
-        // A takeover that still cannot succeed gets no further task.
+        // A takeover that still cannot succeed gets no further task, so a dry run comes first.
         if is_takeover && self.last_error.is_some() {
             self.vms.query(self.takeover_request(), context.clone()).await?;
         }
@@ -247,18 +246,18 @@ impl FailoverWork {
             Err(WorkerError::Failed(error)) => return Err(error),
         }
 
-        let started = match self.vm.wanted {
+        let is_running = match self.vm.wanted {
             WantedState::Running => self.start(context, job).await,
             WantedState::Stopped | WantedState::Failed => Ok(false),
         };
-        let state = match &started {
+        let state = match &is_running {
             Ok(true) => "runs",
             Ok(false) => "stays stopped",
             Err(_) => "did not start",
         };
         let summary = format!("{name} has failed over from {former} to {node}, and {state}");
         guests.record_failover(&guest_key(id), &summary).await;
-        started.map(|_| summary)
+        is_running.map(|_| summary)
     }
 
     async fn restart(&self, context: &VmContext, job: &JobContext) -> Result<String, ApiError> {

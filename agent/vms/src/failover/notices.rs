@@ -33,6 +33,7 @@ impl Condition {
         }
     }
 
+    /// Returns the notice's message and its hint.
     fn text(self) -> (&'static str, &'static str) {
         match self {
             Self::Abandoned => ("no node has taken over a VM of a failed host", FAILOVER_HINT),
@@ -101,6 +102,7 @@ impl FailoverNotices {
     }
 
     pub(super) fn clear(notices: &Notices) {
-        Self::default().update(notices, &BTreeMap::new(), false);
+        let is_disarmed = false;
+        Self::default().update(notices, &BTreeMap::new(), is_disarmed);
     }
 }

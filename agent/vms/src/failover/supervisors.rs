@@ -33,7 +33,7 @@ struct Observation {
 }
 
 impl Supervisor {
-    /// Starts the worker for the only storage in `context`.
+    /// Starts the worker for `storage`. `context` has no other storage.
     pub(super) fn start(vms: &Vms, storage: &str, context: VmContext, view: ClusterView) -> Self {
         let (view, views) = watch::channel(view);
         let (observations, last) = watch::channel(Observation { report: None, at: Instant::now() });

@@ -76,6 +76,7 @@ pub(super) async fn find_conflicts(
     nodes.retain(|node| candidates.iter().any(|candidate| candidate.node == *node));
     let nodes: Vec<NodeId> = nodes.into_iter().take(WATCHED_NODES_MAX).collect();
     let mut listings = vms.0.guests.fetch_guests(&nodes).await;
+    // Only a listing that is out of date has an age.
     listings.retain(|_, listing| listing.age.is_none());
 
     let mut conflicts = Vec::new();
@@ -102,6 +103,7 @@ pub(super) async fn find_conflicts(
     ConflictReport { conflicts, unchecked }
 }
 
+/// Returns whether the inventory has a current list of the engine's guests.
 fn is_listed(inventory: &Inventory, engine: Engine) -> bool {
     let status = inventory.status(Source { engine, user: None });
     status.is_some_and(|status| status.health == Health::Ok && status.known_ms.is_none())

@@ -95,23 +95,20 @@ impl Monitor {
         let is_off_limits = libvirt
             .is_some_and(|libvirt| matches!(libvirt.health, Health::Absent | Health::Denied));
         let is_unused = is_off_limits && guests.is_empty() && has_containers;
-        match libvirt.filter(|_| !is_unused) {
-            None if !has_containers => {
-                status.problems = self.reporter.report(&self.vms, Vec::new());
-                return None;
-            }
+        if libvirt.is_none() && !has_containers {
+            status.problems = self.reporter.report(&self.vms, Vec::new());
+            return None;
+        }
+        if !is_unused && let Some(libvirt) = libvirt {
             // A first listing that is slow has neither guests nor an age.
-            Some(libvirt)
-                if !is_current(libvirt)
-                    || (libvirt.health == Health::Slow && guests.is_empty()) =>
-            {
+            let awaits_first_listing = libvirt.health == Health::Slow && guests.is_empty();
+            if !is_current(libvirt) || awaits_first_listing {
                 let error = &libvirt.why;
                 status.error = Some(format!("libvirt: {error}"));
                 // A frozen QEMU can be the reason why libvirt does not answer.
                 self.update_frozen(&guests, &mut status.problems);
                 return None;
             }
-            None | Some(_) => {}
         }
 
         if container_error.is_none() {
@@ -183,7 +180,9 @@ impl Monitor {
         let container_outages = self.outages.clone().filter(Outages::has_containers);
         match engine {
             Some(engine) if engine.health == Health::Ok && is_current(engine) => {
-                if let Some(mut outages) = container_outages.filter(|_| containers.is_empty()) {
+                if containers.is_empty()
+                    && let Some(mut outages) = container_outages
+                {
                     outages.forget_containers();
                     self.save(outages).await;
                 }
@@ -331,6 +330,7 @@ fn list_guests(inventory: &Inventory, engine: Engine) -> BTreeMap<VmId, Guest> {
     manageable.filter_map(|guest| Some((guest.id.parse().ok()?, guest.clone()))).collect()
 }
 
+/// Returns whether the engine answers, and its guests are not merely the last known ones.
 fn is_current(engine: &SourceStatus) -> bool {
     matches!(engine.health, Health::Ok | Health::Slow) && engine.known_ms.is_none()
 }

@@ -42,9 +42,9 @@ impl Vms {
         self.health()?;
         let state = &self.0.health;
         state.request_check();
-        let request = *state.requests.borrow();
+        let request_number = *state.requests.borrow();
         let mut statuses = state.status.subscribe();
-        let served = statuses.wait_for(|status| status.served_requests >= Some(request));
+        let served = statuses.wait_for(|status| status.served_requests >= Some(request_number));
         let is_late = timeout(CHECK_TIMEOUT, served).await.is_err();
 
         let mut status = self.health()?;

@@ -87,6 +87,7 @@ impl Images {
         let summary =
             format!("removed the archive {}/{name} on {}", location.storage, location.node);
         let request = VmRequest::Import(ImportRequest::Remove(location.storage, name));
+        // A dry run, so that the caller gets the error instead of a failed task.
         self.vms.query(request.clone(), context.clone()).await?;
 
         let vms = self.vms.clone();
@@ -129,6 +130,7 @@ async fn feed_worker(
     };
     // Dropping the input cancels the worker.
     drop(input);
+    // The worker may have succeeded already. If not, report why it was cancelled.
     wait_for_result(vms, &mut events, Some(job)).await.map_err(|_| error)
 }
 

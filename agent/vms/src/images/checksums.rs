@@ -20,6 +20,7 @@ pub(super) enum ChecksumSource {
 
 impl ChecksumSource {
     /// Parses the two fields of a request. `file_name` is the name of the file as it was shipped.
+    /// Either field holds a checksum, the text of a checksum file, or the URL of such a file.
     pub(super) fn parse(
         sha256: Option<String>,
         checksum: Option<String>,

@@ -34,6 +34,7 @@ struct CheckedDownload {
     url: DownloadUrl,
     checksum: ChecksumSource,
     egress: Egress,
+    /// Whether root allows downloads from loopback and link-local addresses.
     allows_local: bool,
     /// What to do if the server does not deliver a file.
     hint: Option<&'static str>,
@@ -182,7 +183,7 @@ impl Images {
             storage,
             order,
             mut url,
-            mut checksum,
+            checksum: mut checksum_source,
             egress,
             allows_local,
             hint,
@@ -197,11 +198,13 @@ impl Images {
             let build = unless_cancelled(job, lookup.run(&egress, allows_local)).await?;
             let build = build.map_err(add_hint)?;
             url = DownloadUrl::parse(&build.url).map_err(bad_request)?;
-            if matches!(checksum, ChecksumSource::Known(None)) {
-                checksum = ChecksumSource::parse(None, Some(build.checksum_url), &url.file_name())?;
+            if matches!(checksum_source, ChecksumSource::Known(None)) {
+                checksum_source =
+                    ChecksumSource::parse(None, Some(build.checksum_url), &url.file_name())?;
             }
         }
-        let checksum = unless_cancelled(job, checksum.resolve(&egress, allows_local)).await?;
+        let checksum =
+            unless_cancelled(job, checksum_source.resolve(&egress, allows_local)).await?;
         let checksum = checksum.map_err(add_hint)?;
         if order.replaces
             && let Some(checksum) = &checksum

@@ -114,7 +114,7 @@ pub(super) async fn copy(
     write_timeout: Duration,
     job: &JobContext,
 ) -> Result<(), ApiError> {
-    let mut done = 0;
+    let mut sent_bytes = 0;
     loop {
         let received =
             timeout(STALL_TIMEOUT, source.next_chunk()).await.map_err(|_| stall_error())?;
@@ -125,12 +125,12 @@ pub(super) async fn copy(
         }
 
         let chunk_bytes = chunk.len() as u64;
-        done += chunk_bytes;
+        sent_bytes += chunk_bytes;
         if let Some(total) = size {
-            job.set_progress(done, total);
-        } else if done % REPORT_BYTES < chunk_bytes {
+            job.set_progress(sent_bytes, total);
+        } else if sent_bytes % REPORT_BYTES < chunk_bytes {
             // This chunk has reached the next multiple of `REPORT_BYTES`.
-            let rounded = ByteSize(done - done % REPORT_BYTES);
+            let rounded = ByteSize(sent_bytes - sent_bytes % REPORT_BYTES);
             job.print(&format!("{} have arrived so far", rounded));
         }
 

@@ -171,6 +171,7 @@ fn describe_candidate(
     MigrationCandidate { node, id: id.to_string(), checks }
 }
 
+/// Returns the bytes that remain, which are negative if too much is assigned.
 fn free_memory(vitals: &NodeMeta, assigned_bytes: u64) -> Option<i128> {
     let used_bytes = vitals.mem_used_bytes?.saturating_add(assigned_bytes);
     Some(i128::from(vitals.mem_total_bytes?) - i128::from(used_bytes))

@@ -96,13 +96,13 @@ impl Vms {
     ) -> Result<(), ApiError> {
         let guest = self.0.guests.local_guest(&guest_key(&vm.id)).await;
         let settings = self.settings().await?;
-        let device_nodes = delivery.may_pass_devices.then_some(delivery.target);
+        let device_node = delivery.may_pass_devices.then_some(delivery.target);
         let order = MigrationOrder {
             guest: guest?,
             target: delivery.target,
             storage: delivery.storage.clone(),
             bwlimit: settings.migration.bwlimit,
-            device_nodes: Arc::new(device_nodes.into_iter().collect()),
+            device_nodes: Arc::new(device_node.into_iter().collect()),
         };
 
         let mut measurements = Measurements::default();

@@ -109,8 +109,9 @@ impl Vms {
         history: VmHistory,
     ) {
         let peer = control.bulk.peer;
-        let begun_ms = self.0.node.now().wall_ms;
-        let started_ms = history.uptime_ms.and_then(|uptime_ms| begun_ms.checked_sub(uptime_ms));
+        let migration_begun_ms = self.0.node.now().wall_ms;
+        let vm_started_ms =
+            history.uptime_ms.and_then(|uptime_ms| migration_begun_ms.checked_sub(uptime_ms));
         // The node must count as migrating from now on, but the migration is tracked only once the
         // worker reports its first phase. This guard covers the time in between.
         let mut arrival_guard =
@@ -150,10 +151,14 @@ impl Vms {
             }
         }
         // Without an ID, the worker has refused the VM before it started a process.
-        if let Some(started_ms) = started_ms
+        if let Some(started_ms) = vm_started_ms
             && migration_id.is_some()
         {
-            let arrival = Arrival { started_ms, begun_ms, ended_ms: self.0.node.now().wall_ms };
+            let arrival = Arrival {
+                started_ms,
+                begun_ms: migration_begun_ms,
+                ended_ms: self.0.node.now().wall_ms,
+            };
             self.0.guests.record_arrival(vm.to_string(), arrival).await;
         }
     }

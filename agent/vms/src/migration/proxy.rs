@@ -38,8 +38,9 @@ const BURST_SECONDS: f64 = 0.02;
 /// Counts the bytes that all data connections of a migration send, and limits their rate.
 pub(super) struct Meter {
     sent: AtomicU64,
+    /// The origin of the times that the token bucket is given.
     start: Instant,
-    is_lifted: AtomicBool,
+    is_limit_lifted: AtomicBool,
     limit: Option<(RateLimit, Mutex<TokenBucket>)>,
 }
 
@@ -53,7 +54,7 @@ impl Meter {
         Self {
             sent: AtomicU64::new(0),
             start: Instant::now(),
-            is_lifted: AtomicBool::new(false),
+            is_limit_lifted: AtomicBool::new(false),
             limit,
         }
     }
@@ -69,7 +70,7 @@ impl Meter {
     /// Stops limiting the rate. The source calls this when the VM is paused, because sending the
     /// buffered data slowly would prolong the downtime.
     pub(super) fn lift_limit(&self) {
-        self.is_lifted.store(true, Ordering::Relaxed);
+        self.is_limit_lifted.store(true, Ordering::Relaxed);
     }
 
     /// Returns how many bytes to read at once. With a limit, that is about one burst.
@@ -84,7 +85,7 @@ impl Meter {
     async fn throttle(&self, bytes: usize) {
         self.sent.fetch_add(bytes as u64, Ordering::Relaxed);
         let Some((limit, bucket)) = &self.limit else { return };
-        if self.is_lifted.load(Ordering::Relaxed) {
+        if self.is_limit_lifted.load(Ordering::Relaxed) {
             return;
         }
 

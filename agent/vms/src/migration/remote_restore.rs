@@ -55,8 +55,8 @@ impl Vms {
         }
     }
 
-    /// Runs the worker for a [`BackupRequest::RestoreFrom`], and returns its result. Fails if it
-    /// cannot be started. A dry run has no job.
+    /// Runs the worker for a [`BackupRequest::RestoreFrom`], and returns its result as the inner
+    /// one. The outer error means that it could not be started. A dry run has no job.
     pub(crate) async fn restore_from_peer(
         &self,
         request: VmRequest,
@@ -79,7 +79,8 @@ impl Vms {
         let meter = Arc::new(Meter::unlimited());
         let session =
             Session { membership: &membership, control, meter, role: Role::Source { job } };
-        let SessionEnd { result, peer: peer_end } = session.run(worker, drop).await;
+        let ignore_event = drop;
+        let SessionEnd { result, peer: peer_end } = session.run(worker, ignore_event).await;
         Ok(result.map_err(|error| explain_failure(error, peer_end, &name)))
     }
 
@@ -103,7 +104,9 @@ impl Vms {
 
         let meter = Arc::new(Meter::new(settings.migration.bwlimit));
         let session = Session { membership, control, meter, role: Role::Target };
-        if session.run(worker, drop).await.result.is_err() && !is_dry_run {
+        let ignore_event = drop;
+        let has_failed = session.run(worker, ignore_event).await.result.is_err();
+        if has_failed && !is_dry_run {
             self.recheck_backup(&id).await;
         }
     }

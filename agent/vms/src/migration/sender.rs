@@ -67,7 +67,7 @@ impl Vms {
 
         let meter = Arc::new(Meter::new(order.bwlimit));
         let session = Session { membership, control, meter, role: Role::Source { job } };
-        let (SessionEnd { result, peer }, migration_id) =
+        let (SessionEnd { result, peer: peer_end }, migration_id) =
             self.run_source_session(session, worker, measurements).await;
         if !is_dry_run {
             self.end_session(migration_id.as_ref());
@@ -83,7 +83,7 @@ impl Vms {
                 return Ok(checks);
             }
             Ok(_) => CheckKind::State.unknown(unexpected_outcome()),
-            Err(error) => failure_cause(&error, peer, &node, &target),
+            Err(error) => failure_cause(&error, peer_end, &node, &target),
         };
         // If the migration never began, the VM is still here. Otherwise it may have moved despite
         // the error, and the two nodes have to find that out.
@@ -184,8 +184,8 @@ fn describe_connection(control: &Control, bwlimit: Option<u64>) -> String {
 }
 
 /// Returns why the worker on `node` has failed with `error`. The cause can be on the `target`.
-fn failure_cause(error: &VmError, peer: PeerEnd, node: &str, target: &str) -> MigrationCheck {
-    match peer {
+fn failure_cause(error: &VmError, peer_end: PeerEnd, node: &str, target: &str) -> MigrationCheck {
+    match peer_end {
         // If the target fails, this node's worker sees only that its input has ended.
         PeerEnd::Failed(why)
             if error.kind == VmErrorKind::Cancelled && why.kind != VmErrorKind::Cancelled =>

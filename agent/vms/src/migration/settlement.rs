@@ -80,10 +80,10 @@ impl Vms {
 
     /// Makes one attempt, and returns whether nothing is left.
     async fn settle_all(&self) -> bool {
-        let is_listed = self.reload_migrations().await.is_ok();
+        let was_reloaded = self.reload_migrations().await.is_ok();
         let interrupted = self.0.migrations.interrupted();
         join_all(interrupted.iter().map(|entry| self.settle(&entry.state))).await;
-        is_listed && self.0.migrations.interrupted().is_empty()
+        was_reloaded && self.0.migrations.interrupted().is_empty()
     }
 
     /// Copies the records from disk into the tracker. The tracker can be outdated, because a worker
@@ -186,7 +186,10 @@ impl Vms {
             Ok::<_, ApiError>(read::<Report>(&mut control.recv).await)
         };
         let name = roster.name_of(&peer);
-        let response = timeout(STEP_TIMEOUT, exchange).await.unwrap_or(Ok(None))?;
+        let response = match timeout(STEP_TIMEOUT, exchange).await {
+            Ok(exchanged) => exchanged?,
+            Err(_elapsed) => None,
+        };
         let message = match response {
             Some(Ok(phase)) => return Ok(phase),
             Some(Err(why)) => format!("{name} cannot report its side: {why}"),
