@@ -210,7 +210,8 @@ impl Hypervisor for Libvirt {
     }
 
     fn set_balloon(&self, id: &VmId, size: ByteSize) -> Result<()> {
-        self.call(async |admin| admin.set_balloon(id, size.0 / 1024).await)
+        let size_kib = size.0 / 1024;
+        self.call(async |admin| admin.set_balloon(id, size_kib).await)
     }
 
     fn snapshots(&self, id: &VmId) -> Result<Vec<String>> {
@@ -306,6 +307,7 @@ impl LiveChanges for Libvirt {
             &installed_binary().at("peerage")?.to_string_lossy(),
             REBOOT_WATCHER,
             id.as_str(),
+            // systemd would expand `$NAME` in an argument.
             &path.replace('$', "$$"),
         ])
         .map(drop)

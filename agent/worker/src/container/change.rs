@@ -24,15 +24,17 @@ impl Containers<'_> {
         let is_running = !instance.is_stopped();
         self.fit_and_check(&record, &mut plan, is_running)?;
 
-        // Only the first change of a run knows the container as it was started.
-        let started = instance.last_used_at;
-        record.pending.take_if(|pending| pending.started != started);
+        // `pending` keeps the spec with which the container was started, which only the first change
+        // of a run knows. The start time identifies the run.
+        let started_at = instance.last_used_at;
+        record.pending.take_if(|pending| pending.started != started_at);
         if is_running && record.pending.is_none() {
-            record.pending = Some(Pending { started: started.clone(), spec: old.clone() });
+            record.pending = Some(Pending { started: started_at.clone(), spec: old.clone() });
         }
         if self.worker.context.is_dry_run {
             let planned = Record { spec: plan.spec.clone(), ..record };
-            let pending = if is_running { planned.pending_changes(&started) } else { Vec::new() };
+            let pending =
+                if is_running { planned.pending_changes(&started_at) } else { Vec::new() };
             return Ok(VmDetails { running: is_running, pending, ..self.plan_details(&plan)? });
         }
 

@@ -51,10 +51,10 @@ impl Containers<'_> {
         // Without copy-on-write, the source must be held still during the copy. That writes its
         // record, which needs the exclusive lock. It would also discard edits that were made in the
         // engine, so the engine copies an edited source by itself.
-        let unlocked = self.load(id)?.spec;
-        let holds_still = !unlocked.template
-            && !unlocked.root.location.is_copy_on_write()
-            && self.check_unedited(&unlocked).is_ok();
+        let unlocked_spec = self.load(id)?.spec;
+        let holds_still = !unlocked_spec.template
+            && !unlocked_spec.root.location.is_copy_on_write()
+            && self.check_unedited(&unlocked_spec).is_ok();
         let mode = if holds_still { LockMode::Exclusive } else { LockMode::Shared };
         let (mut record, _lock) = self.lock(id, mode)?;
 
@@ -68,7 +68,8 @@ impl Containers<'_> {
             _ => location.is_copy_on_write(),
         };
         if !shares_data || plan.spec.root.location != *location {
-            self.fit_disk(&mut plan, self.used_bytes(source)?, 0)?;
+            let snapshot_count = 0;
+            self.fit_disk(&mut plan, self.used_bytes(source)?, snapshot_count)?;
         }
 
         self.build(plan, FinalState::started_if(options.start), |spec| {

@@ -271,16 +271,19 @@ impl Engine {
         let mut stream = UnixStream::connect(socket).at(socket.display())?;
         stream.set_read_timeout(Some(CALL_TIMEOUT)).at(socket.display())?;
         let length = body.len();
-        let head = format!("{head}\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n");
-        stream.write_all(&[head.as_bytes(), body].concat()).at(socket.display())?;
+        let request_head = format!("{head}\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n");
+        stream.write_all(&[request_head.as_bytes(), body].concat()).at(socket.display())?;
 
         let mut lines = BufReader::new(&stream).lines().map_while(std::io::Result::ok);
-        let head: Vec<String> = lines.by_ref().take_while(|line| !line.is_empty()).collect();
-        let status = head.first().and_then(|line| line.split(' ').nth(1)).unwrap_or_default();
+        let response_head: Vec<String> =
+            lines.by_ref().take_while(|line| !line.is_empty()).collect();
+        let status =
+            response_head.first().and_then(|line| line.split(' ').nth(1)).unwrap_or_default();
+        // 1xx answers a request to upgrade the connection.
         if !status.starts_with(['1', '2']) {
             return Err(failed(&lines.next().unwrap_or_default()));
         }
-        Ok((stream, head))
+        Ok((stream, response_head))
     }
 }
 

@@ -85,8 +85,8 @@ pub(super) fn set_leftovers_aside(
 /// then mounted elsewhere, and the container may be running from it.
 fn check_no_container_needs(worker: &Worker, dir: &StorageDir) -> Result<()> {
     for Record { spec, .. } in read_all(&worker.state)? {
-        let is_here = optional(files::open_dir(dir, &instance_dir(&spec), IfMissing::Fail))?;
-        if is_here.is_some() && check_files(&spec).is_err() {
+        let files_here = optional(files::open_dir(dir, &instance_dir(&spec), IfMissing::Fail))?;
+        if files_here.is_some() && check_files(&spec).is_err() {
             fail!(
                 Refused,
                 "{path} has the files of the container {name}, which Incus or LXD expects in \

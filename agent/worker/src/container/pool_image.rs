@@ -18,8 +18,9 @@ use rustix::fs::{OFlags, fstatvfs};
 use crate::error::{AtPath as _, run};
 use crate::storage::files::{self, IfMissing};
 
-/// Btrfs needs this much to work well, and ext4 has no larger files than that.
+/// Btrfs needs this much to work well.
 const BYTES_MIN: u64 = 1 << 30;
+/// This stays below the size limit of a file on ext4.
 const BYTES_MAX: u64 = 15 << 40;
 
 fn image_file(dir: &StorageDir) -> FileRef {

@@ -71,14 +71,16 @@ impl Containers<'_> {
         let allows_nesting = allowed.nesting || specs.iter().any(|spec| spec.nesting);
         let project: Value =
             self.engine.get(&format!("/1.0/projects/{PROJECT}"))?.unwrap_or_default();
-        let paths = project["config"]["restricted.devices.disk.paths"].as_str().unwrap_or_default();
+        let current_paths =
+            project["config"]["restricted.devices.disk.paths"].as_str().unwrap_or_default();
 
         let mut directories = BTreeSet::from_iter(allowed.directories);
         for mount in specs.iter().flat_map(|spec| &spec.mounts) {
             // The engine refuses links only below an allowed path. So a directory that root no
             // longer lists stays, and is not narrowed to a path at which a container can put one.
             let source = Path::new(&mount.source);
-            let parent = paths.split(',').find(|path| !path.is_empty() && source.starts_with(path));
+            let parent =
+                current_paths.split(',').find(|path| !path.is_empty() && source.starts_with(path));
             directories.insert(parent.unwrap_or(&mount.source).to_owned());
         }
         Ok(project_config(allows_nesting, &directories))
@@ -290,7 +292,8 @@ fn check_only_root_writes(dir: &StorageDir) -> Result<()> {
 
     let status = fstat(&opened).at(path)?;
     let is_group_writable = status.st_mode & 0o020 != 0 && status.st_gid != 0;
-    if status.st_uid != geteuid().as_raw() || is_group_writable || status.st_mode & 0o002 != 0 {
+    let is_world_writable = status.st_mode & 0o002 != 0;
+    if status.st_uid != geteuid().as_raw() || is_group_writable || is_world_writable {
         fail!(
             Refused,
             "other users than root can write to {path}, so it cannot hold containers: as root, run \

@@ -204,6 +204,7 @@ impl Containers<'_> {
         self.configure(&record.spec.detached(), Startability::Locked)?;
         let relaxation = self.relax_project()?;
         let restored = self.engine.restore_snapshot(&name, &snapshot);
+        // The engine has also restored the snapshot's configuration, so lock the instance again.
         self.configure(&record.spec.detached(), Startability::Locked)?;
         drop(relaxation);
 

@@ -78,9 +78,8 @@ impl Containers<'_> {
         self.fit_ids(&mut record.spec, &root)?;
         if record.spec.root.location.image_dir().is_some() {
             let used_bytes = root.used_bytes(&self.worker.channel, Duration::MAX)?;
-            self.worker
-                .channel
-                .warn_all(self.enlarge(&mut record.spec.root, used_bytes)?.as_slice());
+            let warning = self.enlarge(&mut record.spec.root, used_bytes)?;
+            self.worker.channel.warn_all(warning.as_slice());
         }
         root.sync()?;
         drop(root);
@@ -179,9 +178,9 @@ impl Containers<'_> {
             let absent = [("type".to_owned(), "none".to_owned())];
             settings.devices.entry(device).or_insert(absent.into());
         }
-        let source =
+        let copy_source =
             json!({"type": "copy", "source": source, "instance_only": kind != CopyKind::Move});
-        self.engine.create(name, &settings, &source)?;
+        self.engine.create(name, &settings, &copy_source)?;
         self.open_root(&spec.root.location, name)
     }
 

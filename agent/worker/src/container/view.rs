@@ -65,6 +65,7 @@ impl Containers<'_> {
     pub(crate) fn open_unpaused(&self, record: &mut Record) -> Result<(Root, Consistency)> {
         let name = record.spec.instance_name();
         if self.engine.require(&name)?.is_stopped() {
+            // A stopped container is not copied, so the size of its files does not matter.
             return self.open_consistent(record, 0);
         }
         self.worker.channel.warn(

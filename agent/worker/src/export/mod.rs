@@ -143,8 +143,10 @@ impl<'a> Export<'a> {
         let mut open_disks = Vec::new();
         for disk in &self.spec.disks {
             open_disks.extend(self.editor.find_open(disk).map(|open_disk| (disk, open_disk)));
+            let gets_bitmap_from_job =
+                self.editor.is_open(disk) && !self.transient.contains(&disk.index);
             if let Some(name) = new_bitmap
-                && (!self.editor.is_open(disk) || self.transient.contains(&disk.index))
+                && !gets_bitmap_from_job
             {
                 self.editor.add_bitmap(disk, name)?;
             }
@@ -157,11 +159,12 @@ impl<'a> Export<'a> {
         self.begin_job(&open_disks, new_bitmap, freeze)
     }
 
-    /// Returns the XML of a checkpoint, unless no open disk has persistent bitmaps.
+    /// Returns the XML of a checkpoint, if it has a name and an open disk has persistent bitmaps.
     fn checkpoint(&self, name: Option<&str>, open_disks: &[(&Disk, &OpenDisk)]) -> Option<String> {
+        let name = name?;
         let mut disks = open_disks.to_vec();
         disks.retain(|(disk, _)| !self.transient.contains(&disk.index));
-        if disks.is_empty() { None } else { Some(checkpoint_xml(name?, &disks)) }
+        if disks.is_empty() { None } else { Some(checkpoint_xml(name, &disks)) }
     }
 
     /// Checks the scratch space, lets QEMU create its socket, and registers the base bitmap.

@@ -93,13 +93,14 @@ impl Guard {
         for entry in self.marks.guarded()? {
             let (id, mark) = &entry;
             let state = state_of(status.as_ref(), mark);
-            let version = status
+            let lease_version = status
                 .as_ref()
                 .and_then(|status| status.lease_version(&mark.lockspace, id.as_str()));
             // A new mark can belong to a lease that is newer than the status.
+            let holds_lease = lease_version.is_some();
             let is_certain =
                 earlier_marks.contains(&entry) || matches!(state, LockspaceState::Dead { .. });
-            if is_certain && must_fence(state, version.is_some()) {
+            if is_certain && must_fence(state, holds_lease) {
                 lost.push(entry);
             }
         }
@@ -122,8 +123,8 @@ impl Guard {
         // A start ends only once its QEMU exists, so the processes are read second.
         let starting: Vec<bool> = lost.iter().map(|(id, _)| self.marks.is_starting(id)).collect();
         let processes = Processes::scan()?;
-        let mut roots = BTreeSet::new();
-        let mut drained = Vec::new();
+        let mut roots_to_unmount = BTreeSet::new();
+        let mut drained_by_unmount = Vec::new();
         for ((id, mark), is_starting) in lost.iter().zip(starting) {
             let lock_path = Some(self.state.path(id, LOCK).into());
             let pattern = WriterPattern { id, storage_root: &mark.storage_root, lock_path };
@@ -149,10 +150,12 @@ impl Guard {
             }
             match step {
                 FenceStep::Kill => {}
-                FenceStep::KillAndUnmount => drop(roots.insert(&mark.storage_root)),
+                FenceStep::KillAndUnmount => {
+                    roots_to_unmount.insert(&mark.storage_root);
+                }
                 FenceStep::Unmount => {
-                    roots.insert(&mark.storage_root);
-                    drained.push(id);
+                    roots_to_unmount.insert(&mark.storage_root);
+                    drained_by_unmount.push(id);
                 }
                 FenceStep::Unguard => {
                     self.marks.unguard(id, mark)?;
@@ -161,10 +164,10 @@ impl Guard {
             }
         }
 
-        for root in roots {
+        for root in roots_to_unmount {
             fail_pending_io(root)?;
         }
-        for id in drained {
+        for id in drained_by_unmount {
             self.marks.set(id, Flag::Drained)?;
         }
         Ok(())

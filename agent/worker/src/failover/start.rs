@@ -27,6 +27,7 @@ pub(super) fn start(worker: &Worker, id: &VmId) -> Result<VmDetails> {
         let vm = Vm::load(worker, id)?;
         let is_busy = worker.state.lock(id, LockMode::Exclusive, Duration::ZERO).is_err();
         if vm.live.is_none() {
+            // Count the failure, unless another operation has the VM's lock.
             if !is_busy && let Some(lease) = Lease::of_vm(&worker.state, &vm.spec, LOCK_TIMEOUT)? {
                 lease::record_end(&lease, &vm.spec)?;
             }

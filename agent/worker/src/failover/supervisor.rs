@@ -135,10 +135,11 @@ impl Supervisor<'_> {
     fn run_pass(&mut self) -> Result<StorageReport> {
         let marks = Marks::create()?;
         let is_allowed = read_policy(&self.worker.state)?.is_some();
-        let is_configured = self.configured_dir.as_ref().is_some_and(|dir| self.is_at(dir));
+        let is_at_configured_dir = self.configured_dir.as_ref().is_some_and(|dir| self.is_at(dir));
         let is_needed = is_allowed && self.configured_dir.is_some();
         let mut report = StorageReport { is_needed, ..StorageReport::default() };
         if marks.is_shutting_down() {
+            // The mark counts unless systemd denies the shutdown.
             if is_shutting_down() != Ok(false) {
                 return Ok(report);
             }
@@ -176,7 +177,8 @@ impl Supervisor<'_> {
             }
             let lease = lease::view(&lockspace, &host, &id, record, &guarded, status.as_ref())?;
             let mut view = self.view_of(&id, lease, seen_at, &local, is_allowed)?;
-            if !is_configured {
+            if !is_at_configured_dir {
+                // Without a rank, this host takes no VM over.
                 view.rank = None;
             }
             let intent = view.intent();
@@ -244,7 +246,8 @@ impl Supervisor<'_> {
     /// Joins if a crash has left this host's own host lease behind, so that leaving frees it. That
     /// join waits for the old lease to expire, which would otherwise delay this host's next takeover.
     fn free_host_lease(&self, lockspace: &Lockspace, host_id: HostId) -> Result<()> {
-        if host_id == 0 || lockspace.is_host_lease_free(host_id)? {
+        let has_no_number = host_id == 0;
+        if has_no_number || lockspace.is_host_lease_free(host_id)? {
             return Ok(());
         }
         check_may_join(&self.worker.state, lockspace)?;
@@ -277,8 +280,11 @@ impl Supervisor<'_> {
             && record.absence.is_none()
             && !record.names(&view.lease.host)
             && !self.hosts.has_renewed(record.owner.host_id);
-        matches!(intent, Intent::Standby | Intent::TakeOver | Intent::Pursue(_))
-            || (is_armed && (view.migration.is_some() || is_owner_in_doubt))
+        let may_change_owner = view.migration.is_some() || is_owner_in_doubt;
+        match intent {
+            Intent::Standby | Intent::TakeOver | Intent::Pursue(_) => true,
+            _ => is_armed && may_change_owner,
+        }
     }
 
     /// Updates the records, and returns the errors of those that cannot be read.
@@ -287,6 +293,7 @@ impl Supervisor<'_> {
         let found = Lockspace::open(&self.dir)?;
         if found.as_ref().map(|new| &new.name) != self.lockspace.as_ref().map(|old| &old.name) {
             if let Some(lockspace) = &found {
+                // This caches the host's number, which `known_host` reads in each pass.
                 lockspace.find_host(&self.worker.state)?;
             }
             self.lockspace = found;
@@ -304,10 +311,12 @@ impl Supervisor<'_> {
             self.records.remove(&id);
             match lockspace.read_record(&id) {
                 Ok(Some(record)) => {
-                    drop(self.records.insert(id, SeenRecord { record, seen_at: Instant::now() }))
+                    self.records.insert(id, SeenRecord { record, seen_at: Instant::now() });
                 }
                 Ok(None) => {}
-                Err(error) => drop(unreadable.insert(id, error)),
+                Err(error) => {
+                    unreadable.insert(id, error);
+                }
             }
         }
         Ok(unreadable)
@@ -358,8 +367,10 @@ impl Supervisor<'_> {
         };
         let mut migration = None;
         if let Some(state) = local.locking_migration(id) {
-            let is_peer_owner = state.peer == record.owner.node_id
-                && (state.is_active || !self.was_taken_over(local.specs.get(id))?);
+            let mut is_peer_owner = state.peer == record.owner.node_id;
+            if is_peer_owner && !state.is_active {
+                is_peer_owner = !self.was_taken_over(local.specs.get(id))?;
+            }
             let MigrationState { phase, is_active, .. } = *state;
             migration = Some(MigrationView { phase, is_active, is_peer_owner });
         }

@@ -60,7 +60,7 @@ pub(super) fn find_obstacles(worker: &Worker, storage: &str) -> Result<Obstacles
             if record.protection == Protection::Armed {
                 lockspace.check_lease(&id)?;
             }
-            plan(worker, vm?)
+            plan_failover(worker, vm?)
         });
         obstacles.insert(id, result.err().map(|error| error.message));
     }
@@ -76,7 +76,7 @@ fn check_memory(record: &LeaseRecord, reserved: ByteSize) -> Result<()> {
     Ok(())
 }
 
-fn plan(worker: &Worker, vm: StoredVm) -> Result<Plan> {
+fn plan_failover(worker: &Worker, vm: StoredVm) -> Result<Plan> {
     let order = Takeover { vm, may_be_foreign: false, options: TakeoverOptions::default() };
     let plan = takeover::make_plan(worker, &order)?;
     if let Some(why) = plan.failover_problem {
@@ -85,7 +85,8 @@ fn plan(worker: &Worker, vm: StoredVm) -> Result<Plan> {
     if plan.spec.failover.is_none() {
         fail!(Refused, "the record beside the disks of {} has no failover", plan.spec.name);
     }
-    lease::checks::check_spec(&worker.state, None, &plan.spec, Some(true))?;
+    let stores_secrets = Some(true);
+    lease::checks::check_spec(&worker.state, None, &plan.spec, stores_secrets)?;
     Ok(plan)
 }
 
@@ -107,7 +108,7 @@ pub(super) fn take_over(worker: &Worker, order: &FailoverOrder) -> Result<VmDeta
     // A stale copy is in the way of a plan, and may be discarded only under the lease.
     let has_copy = worker.state.read(id)?.is_some();
     let early_plan =
-        if has_copy { None } else { Some(plan(worker, find_one(worker, storage, id)?)?) };
+        if has_copy { None } else { Some(plan_failover(worker, find_one(worker, storage, id)?)?) };
     if worker.context.is_dry_run {
         return match early_plan {
             Some(plan) => spec_details(&plan.spec, Vec::new(), None),
@@ -141,7 +142,7 @@ fn take_reserved(
     let plan = match early_plan {
         Some(plan) => plan,
         None if keep_or_discard_copy(worker, id)? => return take_record(worker, lease, order),
-        None => plan(worker, find_one(worker, &order.storage, id)?)?,
+        None => plan_failover(worker, find_one(worker, &order.storage, id)?)?,
     };
 
     let may_start = plan.may_start();
@@ -203,10 +204,10 @@ pub(crate) fn recover(worker: &Worker, order: &Takeover) -> Result<VmDetails> {
     };
     let record = lockspace.read_record(id)?.filter(|record| record.protection != Protection::Off);
     let host = lockspace.find_host(&worker.state)?;
-    let silent_owner = record.as_ref().filter(|record| {
+    let record_to_wait_for = record.as_ref().filter(|record| {
         record.protection == Protection::Armed && record.absence.is_none() && !record.names(&host)
     });
-    if let Some(record) = silent_owner {
+    if let Some(record) = record_to_wait_for {
         let seconds = lockspace.timeouts.dead_after().as_secs();
         let warning =
             format!("the VM has failover, so the recovery waits {seconds} s for its lease");

@@ -110,6 +110,7 @@ pub(super) fn store(
 ) -> Result<Archive> {
     let destination = locate(worker, storage, StorageUse::DiskImages, name)?;
     check_free(&destination)?;
+    // An upload of unknown size is refused here only if the storage is full.
     space::require(storage, space::free_bytes(&destination.dir)?, size.unwrap_or(1))?;
 
     let mut input = FrameReader::new(frames);

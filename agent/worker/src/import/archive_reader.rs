@@ -52,16 +52,18 @@ impl ArchiveReader {
     ) -> Result<Self> {
         let damaged = |error| damaged(name, error);
         let channel = worker.channel.clone();
-        let (outer, input) = peek(ProgressReader::new(&channel, input, size)).map_err(damaged)?;
+        let (raw_head, input) =
+            peek(ProgressReader::new(&channel, input, size)).map_err(damaged)?;
         let input = decompress(input).map_err(damaged)?;
 
-        let limit = worker.max_disk().0.saturating_mul(2 * u64::from(DISKS_MAX));
-        let (inner, input) =
-            peek(BufReader::with_capacity(BUFFER_BYTES, input.take(limit))).map_err(damaged)?;
-        let kind = match Packing::of(&inner) {
-            _ if inner.starts_with(vma::MAGIC) => ArchiveKind::Vma,
+        let plain_bytes_max = worker.max_disk().0.saturating_mul(2 * u64::from(DISKS_MAX));
+        let (plain_head, input) =
+            peek(BufReader::with_capacity(BUFFER_BYTES, input.take(plain_bytes_max)))
+                .map_err(damaged)?;
+        let kind = match Packing::of(&plain_head) {
+            _ if plain_head.starts_with(vma::MAGIC) => ArchiveKind::Vma,
             // The name can also be that of the file's extended header.
-            Some(Packing::Tar) if String::from_utf8_lossy(&inner).contains("etc/vzdump/") => {
+            Some(Packing::Tar) if String::from_utf8_lossy(&plain_head).contains("etc/vzdump/") => {
                 ArchiveKind::Container
             }
             Some(Packing::Tar) => ArchiveKind::Ova,
@@ -80,7 +82,7 @@ impl ArchiveReader {
             name: name.to_owned(),
             kind,
             plain_file: None,
-            is_compressed: inner != outer,
+            is_compressed: plain_head != raw_head,
             input: Box::new(input),
             channel,
         })

@@ -60,9 +60,9 @@ impl ContainerSource {
         if has_firewall {
             container.note_firewall();
         }
-        let description = format!("{has_firewall} {config}");
+        let digest_input = format!("{has_firewall} {config}");
         container.summary.digest =
-            HEXLOWER.encode(digest(&SHA256, description.as_bytes()).as_ref());
+            HEXLOWER.encode(digest(&SHA256, digest_input.as_bytes()).as_ref());
         Ok(Self { container, head, reader })
     }
 

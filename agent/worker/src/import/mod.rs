@@ -55,13 +55,14 @@ pub(crate) fn serve(
 }
 
 fn create(worker: &Worker, order: &ImportOrder, frames: Receiver<Vec<u8>>) -> Result<VmDetails> {
-    let source = Source::open(worker, &order.source, &order.options, frames);
+    let opened = Source::open(worker, &order.source, &order.options, frames);
+    // The permit is used up even if the source cannot be opened.
     if let ImportSource::Local(permit) = &order.source
         && !worker.context.is_dry_run
     {
         worker.state.remove_file(permit, IMPORT_PERMIT_EXTENSION)?;
     }
-    let guest = source?;
+    let guest = opened?;
     if guest.summary().digest != order.digest || guest.kind() != order.id.kind() {
         fail!(Refused, "the source has changed since it was checked: import it again");
     }

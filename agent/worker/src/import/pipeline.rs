@@ -51,7 +51,8 @@ pub(super) struct BatchSink {
     spares: Receiver<Batch>,
 }
 
-/// Runs `decode`, and writes each device that has a destination.
+/// Runs `decode`, and writes each device that has a destination. `destinations` is indexed by the
+/// number of the device in the source.
 pub(super) fn run(
     worker: &Worker,
     spec: &mut VmSpec,

@@ -63,10 +63,11 @@ impl VolumeWriter {
         data: &[u8],
     ) -> Result<()> {
         self.reserve(worker, disk, data.len() as u64)?;
-        let within = &data[..(disk.chain.size.0 - offset).min(data.len() as u64) as usize];
+        let data_within_disk =
+            &data[..(disk.chain.size.0 - offset).min(data.len() as u64) as usize];
         match &mut self.sink {
-            Sink::File(writer) => writer.write(offset, within, data.len()),
-            Sink::Rbd(writer) => writer.write_at(offset, within),
+            Sink::File(writer) => writer.write(offset, data_within_disk, data.len()),
+            Sink::Rbd(writer) => writer.write_at(offset, data_within_disk),
         }
     }
 

@@ -207,6 +207,7 @@ impl Lease {
         let resource = lockspace.resource(&self.id);
         let is_held = match sanlock::holder(&resource)? {
             Some(holder) if holder.host_id != self.host.host_id => {
+                // The holder counts as alive until sanlock has read the lockspace.
                 sanlock::living_hosts(&lockspace.name)?.is_none_or(|hosts| hosts.has_holder(holder))
             }
             _ => false,

@@ -124,6 +124,8 @@ fn create_json(file: &FileRef, value: &impl Serialize) -> Result<bool> {
 }
 
 /// Has sanlock format an open file. Its path on the storage could be replaced by a symbolic link.
+/// `kind` is `-s` for a lockspace, whose `prefix` is `NAME:HOST_ID`, or `-r` for a lease, whose
+/// `prefix` is `NAME:VM_ID`.
 fn format_area(opened: &File, kind: &str, prefix: &str, timeouts: Timeouts) -> Result<()> {
     let path = format!("/proc/{}/fd/{}", std::process::id(), opened.as_raw_fd());
     opened.set_len(AREA_BYTES).at(&path)?;
@@ -171,6 +173,7 @@ impl Lockspace {
             files::sync_parents(&area)?;
             info!(lockspace = settings.name, "lockspace created");
         } else {
+            // Another process has created the lockspace first.
             files::unlink(&area)?;
         }
         match Self::open(dir)? {
@@ -245,6 +248,7 @@ impl Lockspace {
     }
 
     fn read_sector(&self, host_id: HostId) -> Result<[u8; SECTOR_BYTES]> {
+        // Direct I/O needs an aligned buffer.
         #[repr(align(4096))]
         struct Sector([u8; SECTOR_BYTES]);
 
@@ -410,6 +414,7 @@ impl Lockspace {
         if sequences.last() != Some(&record.sequence) {
             return Ok(false);
         }
+        // Delete all versions but this one and its predecessor.
         for sequence in sequences.into_iter().filter(|sequence| sequence + 1 < record.sequence) {
             if let Err(error) = files::unlink(&self.record_file(id, sequence)) {
                 warn!(vm = %id, %error, "cannot remove an old lease record");

@@ -1,8 +1,13 @@
 //! Runs the commands of sanlock(8) and wdmd(8).
+//!
+//! In parameters, `lockspace` is a lockspace's name alone. The others have sanlock's formats:
+//! `lockspace_spec` is `NAME:HOST_ID:PATH:OFFSET`, and `resource` is `NAME:VM_ID:PATH:OFFSET`, where
+//! `NAME` is that of the lockspace.
 
 use std::ops::Range;
 use std::time::Duration;
 
+use nix::libc;
 use peerage_base::process::Runner;
 use peerage_guest::vm::VmErrorKind;
 use peerage_helper::program::{clean_command, require_installed};
@@ -31,11 +36,34 @@ pub(crate) const TIMESTAMP_BYTES: Range<usize> = 152..160;
 /// The size of a lockspace and of a lease, in bytes.
 pub(crate) const AREA_BYTES: u64 = 1 << 20;
 
-// The results in `sanlock_rv.h`, and the errno values that the daemon passes on.
-const NO_WATCHDOG: i32 = -203;
-const HOST_ID_BUSY: i32 = -262;
-const ALREADY_JOINED: [i32; 3] = [-11, -17, -115];
-const CONTENDED: [i32; 9] = [-11, -16, -17, -117, -240, -241, -242, -243, -244];
+// sanlock's own results, with their names in `sanlock_rv.h`. It also returns negated errno values.
+const SANLK_WD_ERROR: i32 = -203;
+const SANLK_ACQUIRE_LVER: i32 = -240;
+const SANLK_ACQUIRE_LOCKSPACE: i32 = -241;
+const SANLK_ACQUIRE_IDDISK: i32 = -242;
+const SANLK_ACQUIRE_IDLIVE: i32 = -243;
+const SANLK_ACQUIRE_OWNED: i32 = -244;
+const SANLK_HOSTID_BUSY: i32 = -262;
+
+/// Stands in for the code of a command that has failed without printing one.
+const UNKNOWN_ERROR: i32 = -1;
+
+/// The results of `add_lockspace` if the daemon already has the lockspace: it is leaving it, has
+/// joined it, or is joining it (`sanlock_admin.h`).
+const ALREADY_ADDED: [i32; 3] = [-libc::EAGAIN, -libc::EEXIST, -libc::EINPROGRESS];
+
+/// The results for which [`acquire`] returns `false`, so that its caller tries again.
+const CONTENDED: [i32; 9] = [
+    -libc::EAGAIN,
+    -libc::EBUSY,
+    -libc::EEXIST,
+    -libc::EUCLEAN,
+    SANLK_ACQUIRE_LVER,
+    SANLK_ACQUIRE_LOCKSPACE,
+    SANLK_ACQUIRE_IDDISK,
+    SANLK_ACQUIRE_IDLIVE,
+    SANLK_ACQUIRE_OWNED,
+];
 
 /// What a command has printed, and the error code in that.
 struct Reply {
@@ -55,7 +83,7 @@ fn run(argv: &[&str], timeout: Duration) -> Result<Reply> {
 
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     let code = match parse_error_code(&text) {
-        None if !output.status.success() => Some(-1),
+        None if !output.status.success() => Some(UNKNOWN_ERROR),
         code => code,
     };
     Ok(Reply { text, code })
@@ -92,36 +120,37 @@ pub(crate) fn living_hosts(lockspace: &str) -> Result<Option<LivingHosts>> {
     Ok(LivingHosts::parse(&client(&["gets", "-h", "1"], QUERY_TIMEOUT)?.text, lockspace))
 }
 
-/// Formats a file as a lockspace or as a lease, without the daemon. `kind` is `-s` or `-r`.
-pub(crate) fn format(kind: &str, argument: &str, timeouts: Timeouts) -> Result<()> {
+/// Formats a file as a lockspace or as a lease, without the daemon. `kind` is `-s` if `area` is a
+/// `lockspace_spec`, and `-r` if it is a `resource`.
+pub(crate) fn format(kind: &str, area: &str, timeouts: Timeouts) -> Result<()> {
     let sector = SECTOR_BYTES.to_string();
     let io = timeouts.io.to_string();
-    let argv = ["sanlock", "direct", "init", kind, argument, "-Z", &sector, "-A", "1M", "-o", &io];
+    let argv = ["sanlock", "direct", "init", kind, area, "-Z", &sector, "-A", "1M", "-o", &io];
     run(&argv, IO_TIMEOUT)?.check("format a lease file, which needs direct I/O")
 }
 
 /// Joins a lockspace. With sanlock's I/O timeout T and the watchdog's timeout W, that takes 2T, or
 /// 8T + W more if this host has not left it cleanly.
-pub(crate) fn join(argument: &str, timeouts: Timeouts) -> Result<()> {
+pub(crate) fn join(lockspace_spec: &str, timeouts: Timeouts) -> Result<()> {
     let io = timeouts.io.to_string();
-    let reply = client(&["add_lockspace", "-s", argument, "-o", &io], JOIN_TIMEOUT)?;
+    let reply = client(&["add_lockspace", "-s", lockspace_spec, "-o", &io], JOIN_TIMEOUT)?;
     match reply.code {
-        Some(NO_WATCHDOG) => fail!(
+        Some(SANLK_WD_ERROR) => fail!(
             Refused,
             "sanlock cannot use the watchdog: as root, run `peerage helper allow failover`"
         ),
-        Some(HOST_ID_BUSY) => fail!(
+        Some(SANLK_HOSTID_BUSY) => fail!(
             Refused,
             "another host uses this host's number in the lockspace, so one is a clone of the \
              other: see `peerage guide failover`"
         ),
-        Some(code) if ALREADY_JOINED.contains(&code) => Ok(()),
+        Some(code) if ALREADY_ADDED.contains(&code) => Ok(()),
         _ => reply.check("join the lockspace"),
     }
 }
 
-pub(crate) fn leave(argument: &str) -> Result<()> {
-    client(&["rem_lockspace", "-s", argument], IO_TIMEOUT)?.check("leave the lockspace")
+pub(crate) fn leave(lockspace_spec: &str) -> Result<()> {
+    client(&["rem_lockspace", "-s", lockspace_spec], IO_TIMEOUT)?.check("leave the lockspace")
 }
 
 /// Makes the watchdog reset this host if the lockspace fails, until [`unpin`].

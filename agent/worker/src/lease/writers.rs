@@ -97,7 +97,8 @@ fn is_exiting(dir: &Path) -> Option<bool> {
     let is_zombie = matches!(*fields.first()?, "Z" | "X");
     let flags: u64 = fields.get(6)?.parse().ok()?;
     let threads: u64 = fields.get(17)?.parse().ok()?;
-    Some(flags & EXITING != 0 && (!is_zombie || threads > 1))
+    let has_live_thread = !is_zombie || threads > 1;
+    Some(flags & EXITING != 0 && has_live_thread)
 }
 
 impl WriterPattern<'_> {

@@ -42,15 +42,15 @@ pub(super) fn restore_disk(
     let mut plan =
         plan_disk_restore(&host, &source, &vm.spec, request, options.storage.as_deref())?;
     // Another node sends the disks in their order, so those before this one must be skipped.
-    let preceding = spec.disks.iter().take_while(|disk| disk.name() != request.name).count();
+    let position = spec.disks.iter().take_while(|disk| disk.name() != request.name).count();
     let mut skipped_disks = 0;
     if let DiskLocation::OtherNode(needed_bytes) = location {
-        let saved = &spec.disks[preceding];
+        let saved = &spec.disks[position];
         let bytes = needed_bytes.get(&saved.index).copied().unwrap_or(saved.chain.size.0);
         for (_, fill) in &mut plan.fills {
             *fill = Fill::Remote { export: saved.name(), bytes };
         }
-        skipped_disks = preceding;
+        skipped_disks = position;
     }
     space::check_plan(worker, &mut plan, Some(&vm.spec))?;
     plan.warnings.extend(selinux::boolean_warnings(worker.system.as_ref(), &plan.spec));
@@ -73,13 +73,13 @@ pub(super) fn restore_disk(
     hotplug::begin(worker, id, &intent)?;
     let result = Transaction::begin(worker, Some(&vm.spec), plan, host.capabilities.qemu_user)
         .and_then(|transaction| transaction.run(|_| Ok(())));
-    let new = hotplug::discard_on_failure(worker, id, result)?;
+    let new_spec = hotplug::discard_on_failure(worker, id, result)?;
     hotplug::finish(worker, id)?;
-    for copy in new.disks.iter().filter(|disk| intent.disks.contains(&disk.index)) {
+    for copy in new_spec.disks.iter().filter(|disk| intent.disks.contains(&disk.index)) {
         let name = copy.name();
         worker.channel.report(format_args!("{} of the backup is now {name}", request.name));
         if copy.is_detached {
-            plug_in_copy(worker, &new, copy, host.capabilities.qemu_user);
+            plug_in_copy(worker, &new_spec, copy, host.capabilities.qemu_user);
         }
     }
     Vm::load(worker, id)?.details(worker)

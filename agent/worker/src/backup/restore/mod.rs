@@ -81,13 +81,13 @@ fn restore_with(
     // The old and the new volumes exist side by side, so the plan must avoid the old names.
     let host = Host::new(worker)?.replacing(current);
     let source = RestoreSource { spec: &spec, chains: &chains };
-    let mut remaining = current.cloned();
-    let losses = match &mut remaining {
-        Some(spec) => detach_lost_excluded_disks(worker, spec),
+    let mut adjusted_current = current.cloned();
+    let loss_warnings = match &mut adjusted_current {
+        Some(current) => detach_lost_excluded_disks(worker, current),
         None => Vec::new(),
     };
-    let mut plan = plan_restore(&host, &source, remaining.as_ref(), options)?;
-    plan.warnings.extend(losses);
+    let mut plan = plan_restore(&host, &source, adjusted_current.as_ref(), options)?;
+    plan.warnings.extend(loss_warnings);
     if let DiskLocation::OtherNode(needed_bytes) = location {
         for (index, fill) in &mut plan.fills {
             let bytes = needed_bytes.get(index).copied().unwrap_or(chains[index].size.0);

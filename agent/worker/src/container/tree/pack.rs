@@ -59,6 +59,7 @@ impl Root {
 
 impl<W: Write> Packer<'_, W> {
     fn add(&mut self, node: &Node<'_>) -> Result<()> {
+        // An entry without data must also let the caller stop the work.
         (self.on_progress)(0)?;
         // Otherwise the archive could not be restored.
         check_depth(node.path)?;
@@ -170,10 +171,12 @@ fn kind_of(node: &Node<'_>, file: Option<&File>) -> Result<Option<EntryKind>> {
         (FileType::Directory, _) => Some(EntryKind::Directory),
         (FileType::Symlink, _) => match readlinkat(node.parent, node.name, Vec::new()) {
             Ok(target) => Some(EntryKind::Symlink(target.into_bytes())),
+            // The link was deleted meanwhile, or replaced by another type of file.
             Err(Errno::NOENT | Errno::INVAL) => None,
             Err(error) => return Err(error).at(shown(node.path)),
         },
         (FileType::Fifo, _) => Some(EntryKind::Fifo),
+        // overlayfs marks a deleted file with the character device 0:0.
         (FileType::CharacterDevice, _) if node.status.st_rdev == 0 => Some(EntryKind::Whiteout),
         _ => None,
     })

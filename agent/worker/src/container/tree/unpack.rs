@@ -192,6 +192,7 @@ impl Unpacker<'_> {
 
         if entry.kind == EntryKind::Directory {
             self.enter(&names, &entry.path)?;
+            // The stack starts with the root, so this is the directory that was just entered.
             self.stack[names.len()].entry = Some(entry.clone());
             return Ok(());
         }
@@ -251,7 +252,7 @@ impl Unpacker<'_> {
         self.stack[self.stack.len() - 1].dir.as_fd()
     }
 
-    /// Makes `names` the open directories, and creates those that are missing.
+    /// Makes `names` the open directories, and creates those that are missing. `path` is for errors.
     fn enter(&mut self, names: &[&[u8]], path: &[u8]) -> Result<()> {
         let pairs = self.stack[1..].iter().zip(names);
         let shared = pairs.take_while(|(open, name)| open.name == **name).count();

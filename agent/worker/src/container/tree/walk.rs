@@ -22,6 +22,7 @@ use crate::error::AtPath as _;
 /// Linux limits both the value of an extended attribute and the list of names to this.
 pub(super) const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 
+/// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
 
 /// Maximum number of levels of directories in an archive. The engine needs a descriptor for each to
@@ -152,8 +153,9 @@ impl Root {
         self.walk(|node| {
             channel.check_cancelled()?;
             // Each name of a file counts for its share.
-            let names = if node.file_type() == FileType::Directory { 1 } else { node.link_count() };
-            bytes += node.uncompressed_bytes()? / names.max(1);
+            let name_count =
+                if node.file_type() == FileType::Directory { 1 } else { node.link_count() };
+            bytes += node.uncompressed_bytes()? / name_count.max(1);
             Ok(break_if(started.elapsed() > limit))
         })?;
         Ok(bytes)

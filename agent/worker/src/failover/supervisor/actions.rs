@@ -264,6 +264,7 @@ impl Supervisor<'_> {
             return Ok(false);
         }
         let lease = self.open_lease(vm)?;
+        // Check again under the lease's lock, since another process may have cleared the flag.
         if marks.has(vm.id, Flag::Stopped)? {
             lease::record_end(&lease, spec)?;
         }
@@ -290,6 +291,7 @@ impl Supervisor<'_> {
 
         let uptime = self.running_since.get(vm.id).map(Instant::elapsed).unwrap_or_default();
         if record.failures > 0 && uptime.min(vm.record_age) >= STABLE_AFTER {
+            // `with_wanted` resets the count of failures.
             Self::write_if_current(
                 &self.open_lease(vm)?,
                 record,
@@ -297,6 +299,7 @@ impl Supervisor<'_> {
             )?;
         }
         if let Some(spec) = vm.spec {
+            // This fails, and so reports a problem, if the spec no longer allows failover.
             lease_storage(spec)?;
         }
         Ok(Outcome::default())
