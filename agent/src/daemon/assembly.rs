@@ -191,9 +191,9 @@ pub(crate) async fn assemble_with_queues(
 /// Returns the boot number, which identifies this run of the agent. It is at least the current Unix
 /// time in seconds, so it exceeds all earlier numbers even if the disk was rolled back.
 fn next_boot_number(image: &RecoveredState, clock: Clock) -> u64 {
-    let before = image.meta.get(META_BOOT).and_then(|boot| boot.as_slice().try_into().ok());
-    let before = before.map_or(0, u64::from_be_bytes);
-    before.saturating_add(1).max(clock.now().wall_ms / 1000)
+    let stored = image.meta.get(META_BOOT).and_then(|boot| boot.as_slice().try_into().ok());
+    let previous_boot = stored.map_or(0, u64::from_be_bytes);
+    previous_boot.saturating_add(1).max(clock.now().wall_ms / 1000)
 }
 
 /// Verifies the journal periodically, to detect damage before the data is needed.

@@ -82,20 +82,26 @@ fn check_data_dir(folder: &Path) -> Option<Finding> {
 
 fn check_ports(config: &Config) -> Vec<Finding> {
     let candidates = config.listen.candidates();
-    // This is `None` as soon as one candidate can be bound.
-    let errors: Option<Vec<_>> = candidates
-        .iter()
-        .map(|address| Some((*address, UdpSocket::bind(address).err()?.kind())))
-        .collect();
-    let mesh = errors
-        .into_iter()
-        .flatten()
-        .find_map(|(address, kind)| bind_problem("UDP", "listen", address, kind));
-    let web = candidates.last().and_then(|mesh| config.web.listen.address(config.listen, *mesh));
-    let web = web.and_then(|address| {
-        bind_problem("TCP", "web", address, TcpListener::bind(address).err()?.kind())
-    });
-    mesh.into_iter().chain(web).collect()
+    let mut findings = Vec::from_iter(check_mesh_port(&candidates));
+    if let Some(mesh) = candidates.last()
+        && let Some(address) = config.web.listen.address(config.listen, *mesh)
+        && let Err(error) = TcpListener::bind(address)
+    {
+        findings.extend(bind_problem("TCP", "web", address, error.kind()));
+    }
+    findings
+}
+
+/// Returns the first problem, unless one of the candidates can be bound.
+fn check_mesh_port(candidates: &[SocketAddr]) -> Option<Finding> {
+    let mut first_problem = None;
+    for address in candidates {
+        let Err(error) = UdpSocket::bind(address) else { return None };
+        if first_problem.is_none() {
+            first_problem = bind_problem("UDP", "listen", *address, error.kind());
+        }
+    }
+    first_problem
 }
 
 fn bind_problem(

@@ -29,7 +29,7 @@ pub(super) async fn keep_label_updated(
     tokio::pin!(startup_delay);
     loop {
         let membership = memberships.borrow_and_update().clone();
-        let roster = membership.as_ref().map(|membership| {
+        let roster_changes = membership.as_ref().map(|membership| {
             let mut views = membership.replica.views();
             // Mark the current roster as seen, because it is read below. Only later changes should
             // wake the loop.
@@ -63,7 +63,7 @@ pub(super) async fn keep_label_updated(
 
         tokio::select! {
             changed = memberships.changed() => if changed.is_err() { return },
-            () = wait_for_roster_change(roster) => {}
+            () = wait_for_roster_change(roster_changes) => {}
             () = &mut startup_delay, if can_defer => {}
         }
     }

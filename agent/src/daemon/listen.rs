@@ -16,9 +16,9 @@ use tracing::warn;
 /// Binds the UDP socket for cluster traffic. If the configured port is 0, the port of the previous
 /// run is tried first, because other nodes still expect the agent there.
 pub(super) fn bind_mesh_socket(listen: Listen, image: &RecoveredState) -> anyhow::Result<Underlay> {
-    let port = image.meta.get(META_PORT).and_then(|port| port.as_slice().try_into().ok());
+    let previous_port = image.meta.get(META_PORT).and_then(|port| port.as_slice().try_into().ok());
     let mut candidates = listen.candidates();
-    if let (Some(port), Listen::At(address)) = (port.map(u16::from_be_bytes), listen)
+    if let (Some(port), Listen::At(address)) = (previous_port.map(u16::from_be_bytes), listen)
         && address.port() == 0
     {
         candidates.insert(0, (address.ip(), port).into());

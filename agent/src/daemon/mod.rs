@@ -121,7 +121,7 @@ pub fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
 /// Starts the components in the order of their dependencies, waits for a reason to stop, and stops them.
 async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<ShutdownReason> {
     let started_with = config.clone();
-    let history = config.saves_history().then(|| config.data_dir.join(HISTORY_FILE));
+    let history_file = config.saves_history().then(|| config.data_dir.join(HISTORY_FILE));
     let (days, bytes) = config.task_log_limits();
     let proxy_networks = config.trusted_proxy_networks().to_vec();
     // Install the signal handlers first. Once other nodes can see this agent, a signal must make it
@@ -218,7 +218,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     spawn(overdue_trials::run(node.clone()));
     spawn(scheduled_backups::run(node.clone(), programs.clone(), helper.clone()));
     resources.load_alerts(config.data_dir.join(ALERTS_FILE)).await;
-    resources.start(helper, history, gossip).await;
+    resources.start(helper, history_file, gossip).await;
     programs.start(&node, agent.sign_in().rights(), monitoring::meter(agent.clone()), dispatches);
     spawn(agent.sign_in().realms().clone().run_syncs());
     spawn(agent.clone().run_host_registration());

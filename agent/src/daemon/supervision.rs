@@ -21,14 +21,14 @@ pub(super) async fn report_to_systemd(node: Arc<Node>) {
         return;
     }
     notify_systemd(&[NotifyState::Ready]);
-    let watchdog = sd_notify::watchdog_enabled().map(|limit| limit / 3);
-    let every = watchdog.map_or(STATUS_EVERY, |feed| feed.min(STATUS_EVERY));
+    let watchdog_interval = sd_notify::watchdog_enabled().map(|limit| limit / 3);
+    let every = watchdog_interval.map_or(STATUS_EVERY, |feed| feed.min(STATUS_EVERY));
     let mut ticks = interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut last_status = String::new();
     loop {
         ticks.tick().await;
-        if watchdog.is_some() {
+        if watchdog_interval.is_some() {
             match timeout(every, ping_replica(&node)).await {
                 Ok(()) => notify_systemd(&[NotifyState::Watchdog]),
                 Err(_) => warn!("the replica does not answer; the watchdog is not fed"),
@@ -61,6 +61,7 @@ fn status_line(node: &Node) -> String {
     let roster = membership.roster();
     let statuses = membership.members.statuses();
     let others = roster.current().filter(|member| member.id != membership.me);
+    // This node counts as alive.
     let mut alive = 1;
     let mut not = 0;
     for member in others {

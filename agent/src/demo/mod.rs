@@ -61,25 +61,27 @@ pub fn run(options: Options) -> anyhow::Result<()> {
         let mut stop = StopSignal::new()?;
         let mut demo = Demo::new(options.nodes)?;
         // All nodes run on this host, so only one lists its guests.
-        if let Some(first) = demo.nodes.first_mut().filter(|_| !options.once) {
+        if !options.once
+            && let Some(first) = demo.nodes.first_mut()
+        {
             first.show_guests();
         }
-        let outcome = tokio::select! {
+        let stays_up = tokio::select! {
             outcome = demo.run_steps() => outcome.map(|()| !options.once),
             () = stop.wait_for_signal() => Ok(false),
         };
-        if let Err(error) = &outcome {
+        if let Err(error) = &stays_up {
             eprintln!("\nThis step failed: {error:#}");
             for node in &demo.nodes {
                 node.print_log_tail();
             }
         }
-        if matches!(outcome, Ok(true)) {
+        if matches!(stays_up, Ok(true)) {
             demo.print_usage_instructions().await?;
             stop.wait_for_signal().await;
         }
         demo.shut_down().await;
-        outcome.map(|_| ()).context("the demo failed")
+        stays_up.map(|_| ()).context("the demo failed")
     })
 }
 

@@ -185,8 +185,8 @@ impl Node {
 /// reason.
 #[allow(unsafe_code)]
 fn kill_on_parent_exit(command: &mut Command) {
-    let bind = || Ok(set_parent_process_death_signal(Some(Signal::KILL))?);
+    let set_death_signal = || Ok(set_parent_process_death_signal(Some(Signal::KILL))?);
     // SAFETY: between fork and exec only async-signal-safe functions may run; this is one system
     // call without allocation or locks.
-    unsafe { command.pre_exec(bind) };
+    unsafe { command.pre_exec(set_death_signal) };
 }

@@ -63,8 +63,10 @@ impl DataDir {
     /// # Errors
     /// [`StoreError::OlderFormat`].
     pub fn check_format(folder: &Path) -> Result<(), StoreError> {
-        format_0::find_file(folder)
-            .map_or(Ok(()), |file| Err(StoreError::unsupported_format(folder, file, 0)))
+        match format_0::find_file(folder) {
+            Some(file) => Err(StoreError::unsupported_format(folder, file, 0)),
+            None => Ok(()),
+        }
     }
 
     /// Opens a data directory, creating a new node if it is empty. Blocks while reading, so call it
@@ -147,9 +149,12 @@ impl DataDir {
         let about = NodeInfoFile::read(path).ok();
         let key = KeyFile::read(&path.join(key::NAME)).unwrap_or(KeyFile::Damaged);
         let journal = Journal::open(folder.clone()).ok();
-        let (image, owner) = journal.map(|(journal, image)| (image, journal.owner())).unzip();
+        let (image, journal_owner) = match journal {
+            Some((journal, image)) => (Some(image), journal.owner()),
+            None => (None, None),
+        };
         let about_node = about.as_ref().and_then(NodeInfoState::node_id);
-        let was = owner.flatten().or(about_node).or(key.node_id());
+        let was = journal_owner.or(about_node).or(key.node_id());
         let files = [
             journal::NAME,
             journal::TEMP_NAME,
@@ -196,7 +201,7 @@ impl DataDir {
             has_existing |= path_exists(&path.join(file))?;
         }
         let staged = backup.stage_restore(path, extra_meta)?;
-        let archived = has_existing.then(|| Self::archive_node(folder, name)).transpose()?;
+        let archived = if has_existing { Some(Self::archive_node(folder, name)?) } else { None };
         staged.move_into_place()?;
         Ok(archived)
     }

@@ -79,6 +79,7 @@ impl Drop for Folder {
 /// Skips symbolic links, since the agent creates none.
 fn enforce_private_permissions(path: &Path, depth: usize) -> Result<(), StoreError> {
     let metadata = fs::symlink_metadata(path).map_err(StoreError::at("look at", path))?;
+    // The data directory itself may be a link, which is followed.
     if metadata.is_symlink() && depth > 0 {
         return Ok(());
     }

@@ -58,10 +58,13 @@ pub(super) fn read_journal(file: &File, len: u64) -> io::Result<(RecoveredState,
     let mut image = journal::into_recovered_state(scanned.replay.contents);
     let converted = SignedChange::convert_format_0(&image.changes);
     let converted = Vec::from_iter(converted.filter_map(|change| Some(change.ok()?.bytes())));
-    let damage = match image.changes.len() - converted.len() {
-        _ if !image.damage.is_none() => Some(image.damage.to_string()),
-        0 => None,
-        invalid => Some(format!("{invalid} changes have invalid signatures")),
+    let invalid = image.changes.len() - converted.len();
+    let damage = if !image.damage.is_none() {
+        Some(image.damage.to_string())
+    } else if invalid > 0 {
+        Some(format!("{invalid} changes have invalid signatures"))
+    } else {
+        None
     };
     image.changes = converted;
     Ok((image, damage))

@@ -33,7 +33,9 @@ pub(super) const NAME: &str = "journal";
 
 /// File name of the new journal while a rewrite is in progress.
 pub(super) const TEMP_NAME: &str = "journal.new";
+/// File name of the copy that is kept when a damaged journal is rewritten.
 pub(super) const DAMAGED: &str = "journal.damaged";
+/// File name of the bytes that were cut off after the last valid commit.
 pub(super) const TORN: &str = "journal.torn";
 
 /// The message for a journal whose records are all lost.
@@ -395,7 +397,8 @@ impl Disk for Journal {
     fn tidy(&mut self) -> Result<(), StoreError> {
         let has_grown = self.end > self.rewrite_threshold && self.end / 2 > self.live.bytes();
         let is_backing_off = self.rewrite_failed && self.end <= self.rewrite_threshold;
-        if self.fatal_error.is_some() || is_backing_off || !(has_grown || self.damaged) {
+        let needs_rewrite = has_grown || self.damaged;
+        if self.fatal_error.is_some() || is_backing_off || !needs_rewrite {
             return Ok(());
         }
         let rewritten = self.rewrite_live_records();
@@ -424,10 +427,11 @@ impl Disk for Journal {
     }
 
     fn rebind(&mut self, node: &NodeId) -> Result<(), StoreError> {
-        let before = self.owner.replace(*node);
+        let previous_owner = self.owner.replace(*node);
         let rebound = self.rewrite_live_records();
+        // If the error is not fatal, the rewrite failed before the rename, so the old file remains.
         if rebound.is_err() && self.fatal_error.is_none() {
-            self.owner = before;
+            self.owner = previous_owner;
         }
         // Drop the label and delete `node.about`, because both describe the previous owner.
         self.label = None;
@@ -501,15 +505,15 @@ fn write_records<V>(
     for (dot, value) in &contents.changes {
         put(RecordSubject::Put(*dot), &fetch(value)?)?;
     }
-    let floor = contents.watermark(&mut fetch)?;
-    for (writer, seq) in contents.version_vector(&floor) {
+    let watermark = contents.watermark(&mut fetch)?;
+    for (writer, seq) in contents.version_vector(&watermark) {
         put(RecordSubject::Seen(writer, seq), &[])?;
     }
-    for (writer, tally) in contents.signed_heads(&floor) {
+    for (writer, tally) in contents.signed_heads(&watermark) {
         put(RecordSubject::Tally(*writer), &fetch(tally)?)?;
     }
-    if floor != GcWatermark::default() {
-        put(RecordSubject::Floor, &floor.encode())?;
+    if watermark != GcWatermark::default() {
+        put(RecordSubject::Floor, &watermark.encode())?;
     }
     for damage_record in contents.damage_records() {
         put(damage_record, &[])?;

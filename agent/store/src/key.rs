@@ -92,8 +92,8 @@ impl NewKey {
     pub fn prepare(folder: &Path) -> Result<Self, StoreError> {
         let mut seed = [0; 32];
         SystemRandom::new().fill(&mut seed).map_err(|_| {
-            let none = io::Error::other("cannot get random bytes from the operating system");
-            StoreError::from_io("create", &folder.join(PENDING_NAME), &none)
+            let error = io::Error::other("cannot get random bytes from the operating system");
+            StoreError::from_io("create", &folder.join(PENDING_NAME), &error)
         })?;
         let key = Keypair::from_seed(seed);
         write_pending_key(folder, &key)?;

@@ -75,6 +75,7 @@ fn describe_owner_from_changes(image: &RecoveredState, node: &NodeId) -> String 
     let reader = Keypair::from_seed([0; 32]);
     let now = Now { mono: std::time::Duration::ZERO, wall_ms: 0 };
     let mut clusters = RecoveredCluster::all(image, &reader, now);
+    // Prefer a cluster of which the node is still a member: `true` sorts last.
     clusters.sort_by_key(|cluster| cluster.roster.is_current(node));
     match clusters.last().and_then(|cluster| Some((cluster, cluster.roster.member(node)?))) {
         Some((RecoveredCluster { replica, roster }, member)) => {

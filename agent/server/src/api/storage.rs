@@ -20,6 +20,7 @@ impl Serve<ListStorage> for Agent {
         let membership = require_membership(&self.node)?;
         let roster = membership.roster();
         let me = membership.me;
+        // A node that forwards the request asks only for this node's report.
         let only = matches!(caller, Caller::Forwarded(_)).then_some(me);
         let members = roster.clone();
         let storages = read_replica(&membership, move |replica| {

@@ -62,13 +62,13 @@ pub async fn serve(socket: Socket, router: Router, shutdown: CancellationToken) 
     let mut refused = RefusalLog::default();
     let mut connections = JoinSet::new();
     loop {
-        let stream = tokio::select! {
+        let accepted = tokio::select! {
             () = shutdown.cancelled() => break,
             Some(_) = connections.join_next() => continue,
             accepted = socket.accept() => accepted,
         };
         let caller =
-            stream.and_then(|stream| Ok((LimiterKey::User(stream.peer_cred()?.uid()), stream)));
+            accepted.and_then(|stream| Ok((LimiterKey::User(stream.peer_cred()?.uid()), stream)));
         let (client, stream) = match caller {
             Ok(caller) => caller,
             Err(error) => {

@@ -142,6 +142,7 @@ impl FairLimiter {
         }
     }
 
+    /// Returns a client's reserve. If the agent runs as root, root gets both reserves.
     fn reserved_units_for(&self, client: LimiterKey) -> usize {
         let reserved_for =
             [LimiterKey::User(ROOT), LimiterKey::User(self.0.agent_uid), LimiterKey::Proxy];

@@ -193,9 +193,9 @@ fn proxy_response(
     // Do not cut off a JSON response if the session ends. It was authorized as a whole, and the
     // request itself can be a sign-out.
     let is_json = media_type(&parts.headers) == Some(JSON);
-    let is_valid = move || is_json || is_valid();
+    let may_continue = move || is_json || is_valid();
     // Validity is checked for each chunk, and polled while the other node sends none.
-    let poll_validity = is_valid.clone();
+    let poll_validity = may_continue.clone();
     let invalidated = async move {
         while poll_validity() {
             sleep(HEARTBEAT).await;
@@ -204,7 +204,7 @@ fn proxy_response(
     let chunks = body.into_data_stream().take_until(invalidated).take_while(move |_| {
         // The body owns the permit.
         let _ = &permit;
-        ready(is_valid())
+        ready(may_continue())
     });
     let mut response = Response::new(Body::from_stream(chunks));
     *response.status_mut() = parts.status;

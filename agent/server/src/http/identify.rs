@@ -50,8 +50,8 @@ pub(super) async fn identify_caller(
 
     // Do not add the ticket to a cacheable response: a shared cache could serve it to other users.
     let headers = response.headers();
-    let renewed = renewed
-        .filter(|_| !headers.contains_key(SET_COOKIE) && !headers.contains_key(CACHE_CONTROL));
+    let may_renew = !headers.contains_key(SET_COOKIE) && !headers.contains_key(CACHE_CONTROL);
+    let renewed = if may_renew { renewed } else { None };
     if let Some(renewed) = &renewed {
         response.headers_mut().append(SET_COOKIE, session_cookie(renewed));
     }
@@ -74,10 +74,12 @@ fn node_cookie_name(sign_in: &SignIn) -> String {
 /// If a response sets or deletes the session cookie, does the same for the cookie `name`.
 fn copy_session_cookie(headers: &mut HeaderMap, name: &str) {
     let cookies = headers.get_all(SET_COOKIE).into_iter().filter_map(|value| value.to_str().ok());
-    let rest = cookies
+    let value_and_attributes = cookies
         .filter_map(|cookie| cookie.strip_prefix(COOKIE_NAME)?.strip_prefix('='))
         .next_back();
-    if let Some(Ok(copy)) = rest.map(|rest| HeaderValue::try_from(format!("{name}={rest}"))) {
+    if let Some(rest) = value_and_attributes
+        && let Ok(copy) = HeaderValue::try_from(format!("{name}={rest}"))
+    {
         headers.append(SET_COOKIE, copy);
     }
 }
@@ -96,10 +98,11 @@ fn authenticate(
 
     // A peerage token takes precedence over a cookie. Any other may be a proxy's own, and only
     // serves to explain the refusal if there is no cookie.
-    let token = bearer_tokens(headers).find(|token| token.starts_with(TOKEN_PREFIX));
-    if let Some(token) =
-        token.or_else(|| bearer_tokens(headers).next().filter(|_| tickets.peek().is_none()))
-    {
+    let mut token = bearer_tokens(headers).find(|token| token.starts_with(TOKEN_PREFIX));
+    if token.is_none() && tickets.peek().is_none() {
+        token = bearer_tokens(headers).next();
+    }
+    if let Some(token) = token {
         let who = sign_in.by_token(token).map(Arc::new).map_err(UnauthenticatedReason::Refused);
         return (RequestContext { who, from: Some(from), ticket: None }, None);
     }

@@ -203,13 +203,15 @@ impl<T: Serialize + Send, F: Fn(&T) -> bool> ListWriter<T, F> {
         let mut permit = None::<LimiterPermit>;
         let mut filtered_bytes = 0;
         while let Some(lazy) = self.items.peek() {
-            let more = lazy.bytes();
+            let item_bytes = lazy.bytes();
             let is_full = match &mut permit {
                 None => {
-                    permit = Some(self.budget.reserve(self.client, more).await?);
+                    permit = Some(self.budget.reserve(self.client, item_bytes).await?);
                     false
                 }
-                Some(permit) => bytes.len() + more > CHUNK_BYTES || permit.grow(more).is_err(),
+                Some(permit) => {
+                    bytes.len() + item_bytes > CHUNK_BYTES || permit.grow(item_bytes).is_err()
+                }
             };
             if is_full {
                 break;
@@ -222,7 +224,7 @@ impl<T: Serialize + Send, F: Fn(&T) -> bool> ListWriter<T, F> {
                     Some(permit) if !bytes.is_empty() => permit.resize(bytes.capacity()),
                     _ => permit = None,
                 }
-                filtered_bytes += more;
+                filtered_bytes += item_bytes;
                 if filtered_bytes > CHUNK_BYTES {
                     filtered_bytes = 0;
                     // Yield, so that a long run of filtered items does not starve other tasks.
@@ -232,7 +234,7 @@ impl<T: Serialize + Send, F: Fn(&T) -> bool> ListWriter<T, F> {
             }
             // Allocate some headroom, because the JSON of an item is slightly larger than its
             // estimated size.
-            bytes.reserve(more + more / 16 + 64);
+            bytes.reserve(item_bytes + item_bytes / 16 + 64);
             bytes.push(if self.state == ListProgress::NotStarted { b'[' } else { b',' });
             self.state = ListProgress::InProgress;
             write_json(&mut bytes, &item);

@@ -99,6 +99,7 @@ pub(super) fn agent_uid() -> u32 {
 /// Parses a process's groups from proc_pid_status(5). Returns none unless all its UIDs equal `uid`,
 /// because the process may have exited and its PID been reused.
 fn process_groups(status: &str, uid: u32) -> Vec<u32> {
+    // The line has the real, effective, saved and filesystem UID.
     if status_numbers(status, "Uid:") != [uid; 4] {
         return Vec::new();
     }

@@ -199,12 +199,12 @@ pub(super) async fn limit_page_memory(
         return error_response(&unidentified_error());
     };
     let response = if parts.method == axum::http::Method::POST {
-        let is_known =
+        let is_signed_in =
             parts.extensions.get::<RequestContext>().is_some_and(|context| context.who.is_ok());
-        let bytes_max = if is_known { BODY_BYTES_MAX } else { FORM_BYTES_MAX };
+        let bytes_max = if is_signed_in { BODY_BYTES_MAX } else { FORM_BYTES_MAX };
         match read_body_with_timeout(body, bytes_max, &budget, limiter_key).await {
             // Hold the form's permit until the handler returns.
-            Ok((bytes, _place)) => next.run(Request::from_parts(parts, Body::from(bytes))).await,
+            Ok((bytes, _permit)) => next.run(Request::from_parts(parts, Body::from(bytes))).await,
             Err(error) => return error_response(&error),
         }
     } else {

@@ -176,13 +176,13 @@ impl HttpReply for Raw {
 }
 
 fn success_response<O: Operation>(output: &Output<O>, body: Body) -> Response {
-    let is_on_its_way = O::IS_ON_ITS_WAY.is_some_and(|is_on_its_way| is_on_its_way(output));
-    let status = if is_on_its_way { StatusCode::ACCEPTED } else { StatusCode::OK };
+    let is_still_replicating = O::IS_ON_ITS_WAY.is_some_and(|is_on_its_way| is_on_its_way(output));
+    let status = if is_still_replicating { StatusCode::ACCEPTED } else { StatusCode::OK };
     let mut response = json_response(status, body);
     // Document version tags are ASCII, so this should not fail. If it does, omit the ETag rather
     // than fail the response.
-    if let Some(tag) =
-        O::STAMP.and_then(|stamp| HeaderValue::try_from(format!("\"{}\"", stamp(output))).ok())
+    if let Some(stamp_of) = O::STAMP
+        && let Ok(tag) = HeaderValue::try_from(format!("\"{}\"", stamp_of(output)))
     {
         response.headers_mut().insert(ETAG, tag);
     }

@@ -101,9 +101,9 @@ impl Socket {
     pub(super) async fn accept(&self) -> io::Result<UnixStream> {
         let accepted = self.listener.accept().await.map(|(stream, _)| stream);
         let errno = accepted.as_ref().err().and_then(Errno::from_io_error);
-        let is_refused = matches!(errno, Some(Errno::MFILE | Errno::NFILE));
+        let is_exhausted = matches!(errno, Some(Errno::MFILE | Errno::NFILE));
         self.fds_exhausted
-            .send_if_modified(|refused| std::mem::replace(refused, is_refused) != is_refused);
+            .send_if_modified(|current| std::mem::replace(current, is_exhausted) != is_exhausted);
         accepted
     }
 }

@@ -125,10 +125,11 @@ pub(super) fn forwarded_session_generation(requester: &RequestCaller) -> Option<
     };
     let AuthMethod::Session { id, .. } = &user.by else { return None };
     let access = requester.sign_in.rights().policy_for(&requester.caller).access;
-    access
-        .account(&user.id)
-        .filter(|_| !access.is_session_revoked(id))
-        .map(|account| account.generation.clone())
+    let account = access.account(&user.id)?;
+    if access.is_session_revoked(id) {
+        return None;
+    }
+    Some(account.generation.clone())
 }
 
 /// Returns whether the caller is still signed in, and its [`forwarded_session_generation`] is still

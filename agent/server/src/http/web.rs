@@ -83,15 +83,15 @@ pub struct Web {
 }
 
 /// Serves the router over HTTPS until `shutdown`, then gives in-flight requests up to five seconds
-/// to finish. Each address in `networks` is trusted as a proxy.
+/// to finish. Each address in `proxy_networks` is trusted as a proxy.
 pub async fn serve_web(
     web: Web,
-    networks: Vec<IpNet>,
+    proxy_networks: Vec<IpNet>,
     router: Router,
     shutdown: CancellationToken,
 ) {
     let proxies: Arc<[IpNet]> =
-        web.proxies.iter().copied().map(IpNet::from).chain(networks).collect();
+        web.proxies.iter().copied().map(IpNet::from).chain(proxy_networks).collect();
     let connection_limiter = FairLimiter::new(CONNECTIONS, agent_uid());
     let requests = FairLimiter::new(REQUESTS, agent_uid());
     let mut refused = RefusalLog::default();
@@ -170,10 +170,12 @@ async fn serve_connection(
     let begun = Instant::now();
     let mut first = [0];
     let peeked = timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await;
-    match peeked.map_err(|_| ConnectionError::Silent)?? {
-        0 => return Ok(()),
-        _ if first[0] != TLS_HANDSHAKE => return redirect_to_https(stream).await,
-        _ => {}
+    let peeked_bytes = peeked.map_err(|_| ConnectionError::Silent)??;
+    if peeked_bytes == 0 {
+        return Ok(());
+    }
+    if first[0] != TLS_HANDSHAKE {
+        return redirect_to_https(stream).await;
     }
 
     let current = certificate.current().await?;

@@ -515,10 +515,13 @@ pub(super) fn render_prometheus_text(
         let head = format!("# HELP {name} {help}\n# TYPE {name} {}\n", kind.word());
         text.push_str(&head);
         for (label_value, value) in samples {
-            let label = label.filter(|_| !label_value.is_empty());
-            let label =
-                label.map(|label| format!("{{{label}=\"{}\"}}", escape_label(&label_value)));
-            let _ = writeln!(text, "{name}{} {value}", label.unwrap_or_default());
+            let label_text = match label {
+                Some(label) if !label_value.is_empty() => {
+                    Some(format!("{{{label}=\"{}\"}}", escape_label(&label_value)))
+                }
+                _ => None,
+            };
+            let _ = writeln!(text, "{name}{} {value}", label_text.unwrap_or_default());
         }
     }
     text

@@ -137,9 +137,11 @@ fn names_denied_object(visibility: &VisibilityFilter, label: &str, value: &str) 
         // A storage's directory is usually named after it.
         "storage" | "mount" => {
             let name = value.rsplit('/').next().unwrap_or_default();
-            is_denied(Privilege::SettingsAudit, Resource::Setting(&format!("storage/{name}")))
-                && (label == "storage"
-                    || !is_denied(Privilege::SettingsAudit, Resource::Setting("storage")))
+            if !is_denied(Privilege::SettingsAudit, Resource::Setting(&format!("storage/{name}"))) {
+                return false;
+            }
+            // A rule on all storages matches any name, so it would hide every file system.
+            label == "storage" || !is_denied(Privilege::SettingsAudit, Resource::Setting("storage"))
         }
         _ => false,
     }

@@ -101,6 +101,7 @@ fn move_files(files: &[&str], from: &Path, to: &Path) -> io::Result<()> {
             _ => {}
         }
     }
+    // This syncs `to` itself. The name that is joined to it does not matter.
     sync_parent_dir(&to.join(PARTIAL))
 }
 
@@ -146,6 +147,7 @@ fn prune_or_warn(backups: &Path, new: &Path) {
 /// clock says.
 fn prune_old_backups(backups: &Path, new: &Path) -> Result<(), StoreError> {
     let mut paths = backup_paths_by_age(backups).map_err(StoreError::at("tidy", backups))?;
+    // The sort is stable, so this only moves `new` to the end.
     paths.sort_by_key(|path| path == new);
     let surplus = paths.len().saturating_sub(BACKUPS_MAX);
     paths.drain(..surplus).try_for_each(fs::remove_dir_all).map_err(StoreError::at("tidy", backups))

@@ -204,6 +204,7 @@ impl Backup {
         let records =
             extra_meta.into_iter().map(|(name, value)| (RecordSubject::Meta(name), value));
         let records = records.chain([(RecordSubject::Mark, Vec::new())]);
+        // Each record is a commit of its own, and a new marker closes the file again.
         let mut tail = Vec::new();
         for ((subject, value), commit) in records.zip(commit + 1..) {
             if value.len() > record::VALUE_BYTES_MAX {
@@ -265,10 +266,11 @@ impl Drop for StagedRestore<'_> {
 /// Copies the disk's contents into an unlinked temporary file. Fails if any of them is damaged.
 pub(super) fn copy_to_temp_file(disk: &mut impl Disk, backups: &Path) -> Result<File, StoreError> {
     let journal_path = create_temp_dir(backups, COPY)?;
-    let copied = disk.copy_to(&journal_path).and_then(|lost| match lost.is_none() {
-        true => open_for_reading(&journal_path),
-        false => Err(StoreError::Damaged(lost)),
-    });
+    let copied = match disk.copy_to(&journal_path) {
+        Ok(damage) if damage.is_none() => open_for_reading(&journal_path),
+        Ok(damage) => Err(StoreError::Damaged(damage)),
+        Err(error) => Err(error),
+    };
     remove_temp_dir(&journal_path);
     copied
 }
@@ -302,6 +304,7 @@ pub(super) fn transform_backup(
     let path = create_temp_dir(backups, TRANSFORMED)?;
     let mut options = OpenOptions::new();
     let created = options.read(true).write(true).create_new(true).mode(0o600).open(&path);
+    // Unlink the file at once. It stays usable through its descriptor.
     remove_temp_dir(&path);
 
     let output = created.and_then(|mut output| {

@@ -44,6 +44,7 @@ impl Serve<FollowEvents> for Agent {
         let subscription = self.node.events().follow(from, request.follow);
         let subscription = subscription.map_err(|e| feed_position_error(&e))?;
         // The events of earlier runs come first, unless the feed has dropped some in between.
+        // A cursor ends with a sequence number, which is 0 before the first event of this run.
         let includes_past = from.is_none() && subscription.from.ends_with("-0");
         let filter = self.visibility_filter(caller).notice_filter();
         let mut past = Vec::new();
@@ -111,8 +112,11 @@ impl Serve<WatchSettings> for Agent {
         let node = self.node.clone();
         let WatchSettings { prefix, last_event_id, lasts: duration, limit } = request;
         let from = last_event_id.unwrap_or_else(|| node.changes().latest());
-        let subscription =
-            node.changes().follow(Some(&from), true).map_err(|e| feed_position_error(&e))?;
+        let include_future = true;
+        let subscription = node
+            .changes()
+            .follow(Some(&from), include_future)
+            .map_err(|e| feed_position_error(&e))?;
         let steps =
             spawn_stream(Vec::new(), subscription, move |entry: FeedEntry<SignedChange>| {
                 let path = &entry.thing.path;
@@ -133,7 +137,7 @@ fn stream_limits(duration: Option<Span>, limit: Option<NonZeroU32>) -> StreamLim
 /// Spawns a task that maps each feed entry to a stream step. Entries that map to `None` only
 /// advance the cursor.
 fn spawn_stream<T, U, F>(
-    first: Vec<(String, U)>,
+    past_items: Vec<(String, U)>,
     mut subscription: FeedSubscription<T>,
     map_item: impl Fn(FeedEntry<T>) -> F + Send + 'static,
 ) -> mpsc::Receiver<StreamStep<U>>
@@ -144,7 +148,7 @@ where
 {
     let (sender, items) = mpsc::channel(QUEUED_ITEMS_MAX);
     spawn(async move {
-        for (id, item) in first {
+        for (id, item) in past_items {
             if sender.send(StreamStep { id, entry: Some(StreamEntry::Item(item)) }).await.is_err() {
                 return;
             }
@@ -171,8 +175,9 @@ where
                     }
                 },
             }
-            let payload = step.entry.take();
-            if sender.send(StreamStep { id: step.id.clone(), entry: payload }).await.is_err() {
+            // `step` keeps its ID, which the timer sends as a bare cursor.
+            let entry = step.entry.take();
+            if sender.send(StreamStep { id: step.id.clone(), entry }).await.is_err() {
                 return;
             }
             cursor_pending = false;

@@ -70,8 +70,10 @@ impl Agent {
         let task = self.node.tasks().find(&id).await.ok_or_else(|| no_task_error(&id))?;
         if !job.as_ref().is_some_and(|job| job.is_owned_by(caller)) {
             let visibility = self.visibility_filter(caller);
+            if !visibility.can_follow_task(&task, &node) {
+                return Err(no_task_error(&id));
+            }
             match task.control_requirement(&node) {
-                _ if !visibility.can_follow_task(&task, &node) => return Err(no_task_error(&id)),
                 Some(_) if visibility.can_control_task(&task, &node) => {}
                 Some(requirement) => authorize(&visibility.policy, caller, requirement)?,
                 None => return Err(refusal_without_job(&task)),

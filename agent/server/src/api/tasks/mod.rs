@@ -38,6 +38,12 @@ const SINGLE_NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many nodes are asked at once.
 const CONCURRENCY: usize = 64;
 
+/// The maximum length of `before`, in bytes.
+const CURSOR_BYTES_MAX: usize = 40;
+
+/// The latest time that fits in the 11 hexadecimal digits at the start of a task's ID.
+const ID_TIME_MS_MAX: u64 = (1 << 44) - 1;
+
 struct TaskQuery {
     filter: TaskFilter,
     visibility: VisibilityFilter,
@@ -78,8 +84,9 @@ impl Serve<ListTasks> for Agent {
         let limits = FanOut { node_timeout, ..FanOut::new(CONCURRENCY, TOTAL_TIMEOUT) };
         let query = TaskQuery { filter, visibility, limit, deadline };
         let mut members = list_members(&self.node);
-        members.retain(|member| {
-            only.map_or(!member.state.is_gone(), |id| id.to_string() == member.id)
+        members.retain(|member| match only {
+            Some(id) => id.to_string() == member.id,
+            None => !member.state.is_gone(),
         });
         let responses = self.fan_out(caller, members, limits, |_| request.clone());
         let mut parts = responses
@@ -131,6 +138,7 @@ impl Agent {
         let mut part = MemberTasks::default();
         let Ok(id) = member.id.parse() else { return part };
         let entries = if member.is_self {
+            // One task beyond the limit shows that there is another page.
             self.search_own(filter.clone(), limit + 1, visibility).await
         } else if let Ok(page) = response {
             part.has_more = page.next.is_some();
@@ -205,7 +213,7 @@ impl Agent {
         let ListTasks { user, action, subject, status, since, until, before, .. } = request.clone();
         if before.as_ref().is_some_and(|cursor| {
             cursor.is_empty()
-                || cursor.len() > 40
+                || cursor.len() > CURSOR_BYTES_MAX
                 || !cursor.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
         }) {
             return Err(bad_request("`before` must be the ID of a task"));
@@ -213,7 +221,7 @@ impl Agent {
         // An ID starts with its time in hexadecimal, so `until` becomes another bound on the ID.
         let until = until
             .filter(|until| *until != Since::Ever)
-            .map(|until| format!("{:011x}", until.ms(self.now_ms()).min((1 << 44) - 1)));
+            .map(|until| format!("{:011x}", until.ms(self.now_ms()).min(ID_TIME_MS_MAX)));
         let since_ms = since.map_or(0, |since| since.ms(self.now_ms()));
         Ok(TaskFilter {
             user,

@@ -36,6 +36,12 @@ const REFUSED_ENTRY: [ErrorCode; 4] =
 /// Shorter parts of a value are not masked, since they would match parts of ordinary words.
 const MASKED_CHARS_MIN: usize = 4;
 
+/// The fields whose values are not masked in an error.
+const UNMASKED_FIELDS: [&str; 5] = ["path", "node", "name", "user", "realm"];
+
+/// A longer target is taken for a whole API token, unless it is a path.
+const TARGET_NAME_BYTES_MAX: usize = 40;
+
 /// A request whose task has begun.
 struct RecordedRequest {
     task: RunningTask,
@@ -209,15 +215,15 @@ async fn run_and_record(
 /// Returns the fields of a request, or null if it is large.
 fn small_fields(request: &impl Serialize) -> Value {
     let mut buffer = Cursor::new([0; REQUEST_BYTES_MAX]);
-    let written = serde_json::to_writer(&mut buffer, request).ok();
-    written
-        .and_then(|()| serde_json::from_slice(&buffer.get_ref()[..buffer.position() as usize]).ok())
-        .unwrap_or_default()
+    if serde_json::to_writer(&mut buffer, request).is_err() {
+        return Value::Null;
+    }
+    serde_json::from_slice(&buffer.get_ref()[..buffer.position() as usize]).unwrap_or_default()
 }
 
 /// A whole API token can be given where its name is expected.
 fn without_token_secret(text: &str) -> &str {
-    if text.len() > 40 && !text.starts_with('/') { "***" } else { text }
+    if text.len() > TARGET_NAME_BYTES_MAX && !text.starts_with('/') { "***" } else { text }
 }
 
 /// Names the fields that a write sets or unsets.
@@ -239,8 +245,8 @@ fn masked_error(error: &ApiError, fields: &Value) -> String {
     let mut values = Vec::from_iter(
         fields
             .iter()
-            .filter(|(name, _)| !["path", "node", "name", "user", "realm"].contains(&name.as_str()))
-            .map(|parameter| parameter.1),
+            .filter(|(name, _)| !UNMASKED_FIELDS.contains(&name.as_str()))
+            .map(|(_, value)| value),
     );
     let mut secrets = Vec::new();
     while let Some(value) = values.pop() {

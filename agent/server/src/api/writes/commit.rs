@@ -78,8 +78,8 @@ async fn commit_boxed(
     }
 
     let actor = visibility.caller.actor();
-    let deadline = timeout.map_or(WAIT_DEFAULT, Span::duration).min(WAIT_MAX);
-    let deadline = Instant::now() + deadline;
+    let timeout = timeout.map_or(WAIT_DEFAULT, Span::duration).min(WAIT_MAX);
+    let deadline = Instant::now() + timeout;
     let needs_receipts = wait != Wait::Local;
     let VisibilityFilter { policy, caller } = visibility.clone();
 
@@ -96,7 +96,7 @@ async fn commit_boxed(
 
     let has_changes = written.iter().any(|written| written.change.is_some());
     written.retain(|written| !written.path.is_reserved());
-    let reached = match &receipts {
+    let wait_outcome = match &receipts {
         // The write changed nothing, so there is nothing to replicate. Report it as present on all
         // nodes.
         Some(receipts) if receipts.is_empty() => all_nodes_wait_outcome(&membership.roster(), wait),
@@ -106,7 +106,7 @@ async fn commit_boxed(
         }
         None => local_only_wait_outcome(&membership.roster(), wait),
     };
-    Ok(CommitOutcome { written, has_changes, wait: reached })
+    Ok(CommitOutcome { written, has_changes, wait: wait_outcome })
 }
 
 /// Commits repeatedly until `decide` changes nothing. Returns the number of commits and the
@@ -185,13 +185,15 @@ async fn wait_for_replication(
     let me = members.me;
     let roster = members.roster();
     let member_count = u32::try_from(roster.count()).unwrap_or(u32::MAX);
-    let count = |nodes: &BTreeSet<_>| {
+    // This node has the write, and counts without a confirmation.
+    let count_reached = |nodes: &BTreeSet<_>| {
         let members = nodes.iter().filter(|id| roster.is_current(id) && **id != me);
         1 + u32::try_from(members.count()).unwrap_or(u32::MAX - 1)
     };
     let needed = wait.needed(member_count);
-    let nodes = receipts.wait_for_confirmations(deadline, |nodes| count(nodes) >= needed).await;
-    let reached = count(&nodes);
+    let nodes =
+        receipts.wait_for_confirmations(deadline, |nodes| count_reached(nodes) >= needed).await;
+    let reached = count_reached(&nodes);
 
     let absent = roster.current().filter(|m| m.id != me && !nodes.contains(&m.id));
     let absent: Vec<_> = absent.collect();

@@ -34,6 +34,7 @@ pub(super) fn check_network(
     documents.extend(written.clone());
     documents.retain(|_, fields| !fields.is_empty());
     let new = find_conflicts(&documents).into_iter().filter(|conflict| !known.contains(conflict));
+    // Prefer a conflict in a written document: `false` sorts first.
     let Some(conflict) = new.min_by_key(|conflict| !written.contains_key(&conflict.document))
     else {
         return Ok(());

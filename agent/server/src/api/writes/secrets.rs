@@ -100,9 +100,9 @@ fn is_secret(
 ) -> bool {
     match Section::of(path.as_str()) {
         Some(_) => peerage_settings::is_secret(path.as_str(), field.as_str()),
+        None if !has_any_secrets => false,
         None => {
-            let mut history =
-                document.filter(|_| has_any_secrets).into_iter().flat_map(Document::history);
+            let mut history = document.into_iter().flat_map(Document::history);
             history.any(|(change, _)| change.set.get(field).is_some_and(is_sealed))
         }
     }
@@ -162,6 +162,7 @@ pub(crate) fn encrypt_secrets(
             });
             *value = match unchanged {
                 Some(stored) => stored.clone(),
+                // `seal` could show whether the value was stored before.
                 None if dry_run && !visibility.can_read_secrets(path.as_str()) => {
                     sealer.seal_with_current_key(path, field, value, &mut rand::rng())
                 }

@@ -74,10 +74,8 @@ pub(crate) fn prepare_edits(
         if options.revert != RevertScope::Whole {
             check_usable(replica, path, &before, &now)?;
         }
-        if now.is_empty()
-            && !before.is_empty()
-            && let Some(remaining) = referrers.get(path.as_str())
-        {
+        let is_removal = now.is_empty() && !before.is_empty();
+        if is_removal && let Some(remaining) = referrers.get(path.as_str()) {
             return Err(still_referenced_error(path, remaining, visibility));
         }
     }
@@ -267,6 +265,7 @@ fn check_custom_schemas(replica: &Replica, edits: &Edits, is_secret: bool) -> Ap
         let mut violations = peerage_settings::custom_violations(&schema, &borrow_fields(&now));
         if let Some(document) = document.filter(|document| document.exists()) {
             let known = peerage_settings::custom_violations(&schema, &document_fields(document));
+            // If the list of known violations is cut off, none can be shown to be new.
             violations.retain(|fault| {
                 peerage_settings::is_violation_list_complete(&known) && !known.contains(fault)
             });
@@ -284,11 +283,12 @@ pub(crate) fn unknown_nodes(
     before: &peerage_settings::Fields,
     now: &peerage_settings::Fields,
 ) -> Vec<Violation> {
-    let known: BTreeSet<String> =
+    let named_before: BTreeSet<String> =
         peerage_settings::nodes(path.as_str(), before).into_iter().map(|(_, name)| name).collect();
     // Known names have already been replaced with IDs, so any remaining name is unknown.
     let named = peerage_settings::nodes(path.as_str(), now).into_iter();
-    let unknown = named.filter(|(_, id)| id.parse::<NodeId>().is_err() && !known.contains(id));
+    let unknown =
+        named.filter(|(_, id)| id.parse::<NodeId>().is_err() && !named_before.contains(id));
     unknown
         .map(|(place, name)| Violation {
             place,
