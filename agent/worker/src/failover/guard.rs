@@ -96,8 +96,8 @@ impl Guard {
             let lease_version = status
                 .as_ref()
                 .and_then(|status| status.lease_version(&mark.lockspace, id.as_str()));
-            // A new mark can belong to a lease that is newer than the status.
             let holds_lease = lease_version.is_some();
+            // A new mark can belong to a lease that is newer than the status.
             let is_certain =
                 earlier_marks.contains(&entry) || matches!(state, LockspaceState::Dead { .. });
             if is_certain && must_fence(state, holds_lease) {
