@@ -137,6 +137,7 @@ impl<'a> MembersSnapshot<'a> {
         })
     }
 
+    /// Like [`member_to_api`](Self::member_to_api), but adds the features and the notices' topics.
     fn details_of(&self, record: &roster::Member) -> Member {
         let member = self.member_to_api(record);
         let mut features = None;
@@ -282,7 +283,7 @@ impl<'a> MembersSnapshot<'a> {
             version: vitals
                 .and_then(|v| v.version.clone())
                 .or_else(|| peer.as_ref().and_then(|peer| peer.hello.version.clone())),
-            rtt_ms: live_peer.map(|peer| (peer.rtt.as_secs_f64() * 1e6).round() / 1e3),
+            rtt_ms: live_peer.map(|peer| rounded_milliseconds(peer.rtt)),
             path,
             link: link.map(|address| address.to_string()),
             seen_s: last_heard.map(|at| rounded_seconds(now.mono.saturating_sub(at))),
@@ -328,7 +329,7 @@ impl<'a> MembersSnapshot<'a> {
     ) -> Option<NodeId> {
         match peer.map(|peer| (peer.path, peer.doubted)) {
             Some((Path::Through(other), _)) => Some(other),
-            Some((Path::Direct(_), false)) => None,
+            Some((Path::Direct(_), is_unresponsive)) if !is_unresponsive => None,
             _ => status.and_then(|status| status.through),
         }
     }
@@ -337,6 +338,11 @@ impl<'a> MembersSnapshot<'a> {
 /// Converts a duration to seconds with one decimal place.
 fn rounded_seconds(duration: Duration) -> f64 {
     (duration.as_secs_f64() * 10.0).round() / 10.0
+}
+
+/// Converts a duration to milliseconds with three decimal places.
+fn rounded_milliseconds(duration: Duration) -> f64 {
+    (duration.as_secs_f64() * 1e6).round() / 1e3
 }
 
 /// Returns the web UI URL of a node with these addresses.

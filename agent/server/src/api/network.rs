@@ -25,7 +25,7 @@ impl Serve<ListInterfaces> for Agent {
         let devices = read_devices().await?;
         let planned = self.programs.network_devices();
         let by_index = BTreeMap::from_iter(devices.iter().map(|device| (device.index, device)));
-        let (guests, host_devices): (Vec<_>, Vec<_>) = devices.iter().partition(|device| {
+        let (guest_ports, host_devices): (Vec<_>, Vec<_>) = devices.iter().partition(|device| {
             master_of(device, &by_index).is_some_and(|master| device.is_guest_port_of(master))
                 && !planned.contains(&device.name)
         });
@@ -42,8 +42,10 @@ impl Serve<ListInterfaces> for Agent {
                 mac: device.mac.clone(),
                 addresses: device.addresses.clone(),
                 master: master_of(device, &by_index).map(|master| master.name.clone()),
-                guest_ports: guests.iter().filter(|port| port.master == Some(device.index)).count()
-                    as u32,
+                guest_ports: guest_ports
+                    .iter()
+                    .filter(|port| port.master == Some(device.index))
+                    .count() as u32,
                 managed: device.is_managed(),
             });
         Ok(interfaces.collect())
@@ -64,19 +66,19 @@ impl Serve<ListAttachedGuests> for Agent {
         let membership = require_membership(&self.node)?;
         let id = path.as_str().strip_prefix(SECTION).unwrap_or_default().to_owned();
         let roster = membership.roster();
-        let bridges = read_replica(&membership, move |replica| {
+        let nodes_by_bridge = read_replica(&membership, move |replica| {
             guest_bridges(&read_documents(replica, &roster), &id)
         })
         .await?;
         let roster = membership.roster();
         let is_forwarded = matches!(caller, Caller::Forwarded(_));
-        let hosts = roster.current().filter(|member| member.id != membership.me && !is_forwarded);
-        let hosts = hosts
+        let others = roster.current().filter(|member| member.id != membership.me && !is_forwarded);
+        let with_bridge = others
             .map(Host::from_member)
-            .filter(|host| bridges.values().any(|nodes| host.is_among(nodes.as_deref())));
-        let hosts = BTreeMap::from_iter(hosts.map(|host| (host.id, host.name)));
+            .filter(|host| nodes_by_bridge.values().any(|nodes| host.is_among(nodes.as_deref())));
+        let hosts = BTreeMap::from_iter(with_bridge.map(|host| (host.id, host.name)));
         let mut results =
-            vec![self.own_attached_guests(caller, bridges.into_keys().collect()).await?];
+            vec![self.own_attached_guests(caller, nodes_by_bridge.into_keys().collect()).await?];
         if !hosts.is_empty() {
             let reports =
                 self.list_from_members(caller, &request, |member| hosts.contains_key(&member.id));
@@ -87,6 +89,7 @@ impl Serve<ListAttachedGuests> for Agent {
                 None => AttachedGuests { node, ports: None, guests: Vec::new() },
             }));
         }
+        // The node that forwarded the request would take a missing report for no answer.
         results.retain(|report| is_forwarded || report.ports != Some(0));
         results.sort_by(|one, other| one.node.cmp(&other.node));
         Ok(List::from_vec(results))
@@ -97,15 +100,16 @@ impl Agent {
     async fn own_attached_guests(
         &self,
         caller: &Caller,
-        bridges: BTreeSet<String>,
+        bridge_names: BTreeSet<String>,
     ) -> ApiResult<AttachedGuests> {
         let devices = read_devices().await?;
         let planned = self.programs.network_devices();
-        let bridges =
-            devices.iter().filter(|device| device.is_managed() && bridges.contains(&device.name));
-        let bridges = BTreeSet::from_iter(bridges.map(|bridge| Some(bridge.index)));
+        let bridges = devices
+            .iter()
+            .filter(|device| device.is_managed() && bridge_names.contains(&device.name));
+        let bridge_indexes = BTreeSet::from_iter(bridges.map(|bridge| bridge.index));
         let ports = Vec::from_iter(devices.iter().filter(|device| {
-            bridges.contains(&device.master)
+            device.master.is_some_and(|master| bridge_indexes.contains(&master))
                 && !device.is_managed()
                 && !planned.contains(&device.name)
         }));

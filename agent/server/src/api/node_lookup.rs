@@ -90,9 +90,8 @@ impl Agent {
 
     /// Returns the IDs of the nodes that joined with an invitation, without checking any privilege.
     pub fn nodes_admitted_with(&self, invite: &str) -> BTreeSet<String> {
-        let Some((membership, invite)) = self.node.membership().zip(invite.parse().ok()) else {
-            return BTreeSet::new();
-        };
+        let Some(membership) = self.node.membership() else { return BTreeSet::new() };
+        let Ok(invite) = invite.parse() else { return BTreeSet::new() };
         membership.roster().admitted_with(&invite).map(|id| id.to_string()).collect()
     }
 
@@ -117,11 +116,12 @@ fn last_holder_of_name(replica: &Replica, roster: &Roster, name: &str) -> Option
     let named = roster.current().filter_map(|member| {
         let changes =
             replica.document(&member_path(&member.id))?.history().map(|(change, _)| change);
-        let had_name = changes.filter(|change| {
+        let namings = changes.filter(|change| {
             let given = change.set.get(&field).and_then(|value| value.as_str());
             given.is_some_and(|given| given.eq_ignore_ascii_case(name))
         });
-        Some((had_name.map(|change| change.stamp()).max()?, member.id))
+        let last_named = namings.map(|change| change.stamp()).max()?;
+        Some((last_named, member.id))
     });
     named.max().map(|(_, id)| id.to_string())
 }

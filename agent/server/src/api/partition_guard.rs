@@ -38,7 +38,7 @@ pub(super) fn down_message(
     status: &MemberStatus,
     connectivity: &Connectivity,
 ) -> String {
-    let never = status.why == StateReason::NeverHeard || !status.was_alive;
+    let was_never_alive = status.why == StateReason::NeverHeard || !status.was_alive;
     let mut message = match (&connectivity.isolation, connectivity.can_suggest_removal()) {
         (Some(isolation), _) => format!("{isolation}: check this host first; {why}"),
         (None, false) => format!("{why}; {}: check both hosts", reach_summary(connectivity)),
@@ -46,7 +46,7 @@ pub(super) fn down_message(
             format!("{why}; check its host, or `peerage node remove` it if it is permanently gone")
         }
     };
-    if never {
+    if was_never_alive {
         message += "; ";
         message += RECONNECT_HINT;
     }

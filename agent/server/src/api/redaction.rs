@@ -119,10 +119,11 @@ impl RevertReport {
         let can_read = visibility.can_read(path.as_str());
         let redact = |name: &str| if can_read { name } else { HIDDEN }.to_owned();
         let path = redact(path.as_str());
-        let field = |field: &Field| redact(field.as_str());
-        self.lost.extend(lost.map(|change| LostField { path: path.clone(), field: field(change) }));
-        let set = Vec::from_iter(set.map(field));
-        let unset = Vec::from_iter(unset.map(field));
+        let redact_field = |field: &Field| redact(field.as_str());
+        self.lost
+            .extend(lost.map(|field| LostField { path: path.clone(), field: redact_field(field) }));
+        let set = Vec::from_iter(set.map(redact_field));
+        let unset = Vec::from_iter(unset.map(redact_field));
         if !set.is_empty() || !unset.is_empty() {
             self.documents.push(RevertedDocument { path, set, unset });
         }

@@ -66,6 +66,7 @@ impl Serve<RegisterHost> for Agent {
             self.save_choice(after).await?;
         }
 
+        // `parts` has the storage and then the NAT network, each only if it was requested.
         let nat = if requested.nat { parts.pop() } else { None };
         Ok(HostRegistration { storage: parts.pop(), nat, had_nat: before.nat })
     }
@@ -182,13 +183,16 @@ impl Agent {
         .await
     }
 
+    /// Commits the edits that `decide` returns.
+    ///
     /// The caller is not the author, because the author identifies a registration.
     async fn commit_registration<T: Send + 'static>(
         &self,
         membership: &Membership,
         decide: impl FnOnce(&Replica, &Views) -> ApiResult<(T, Edits)> + Send + 'static,
     ) -> ApiResult<T> {
-        let transaction = membership.replica.transact(actor(), false, decide);
+        let wants_receipts = false;
+        let transaction = membership.replica.transact(actor(), wants_receipts, decide);
         let (result, _) = transaction.await.map_err(transaction_error_to_api)?;
         Ok(result)
     }
@@ -210,6 +214,7 @@ impl Agent {
     }
 }
 
+/// Describes a part that is registered only once this node is in a cluster.
 fn deferred(part: Part, before: Choice) -> RegisteredPart {
     let is_saved = before.parts().contains(&part);
     let action = if is_saved { RegistrationAction::Deferred } else { RegistrationAction::Defer };

@@ -30,6 +30,7 @@ impl Serve<AcknowledgeAlert> for Agent {
         }
         let mut alerts = self.visible_alerts(caller).await;
         let node = self.node.name();
+        // An alert is selected by its ID or its name. Comparing paths ignores a trailing slash.
         alerts.retain(|candidate| {
             candidate.id == alert || Path::new(&candidate.name) == Path::new(&alert)
         });

@@ -20,6 +20,9 @@ const DEFAULT_TAIL: usize = 100;
 const CURSOR_BYTES_MAX: usize = 512;
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Another node's times are dropped from here on, since a year beyond 9999 cannot be formatted.
+const TIME_MS_LIMIT: u64 = 1 << 44;
+
 impl Serve<GetGuestLog> for Agent {
     async fn serve(&self, caller: &Caller, request: GetGuestLog) -> ApiResult<LogPage> {
         // A rule that hides a guest also hides its log.
@@ -48,9 +51,9 @@ impl Serve<GetAgentLog> for Agent {
             return self.remote_log(caller, other, &request).await;
         }
         // The cursors of the lines in memory are numbers.
-        if log::to_journal()
-            && query.after.as_ref().is_none_or(|cursor| cursor.parse::<u128>().is_err())
-        {
+        let continues_in_memory =
+            query.after.as_ref().is_some_and(|cursor| cursor.parse::<u128>().is_ok());
+        if log::to_journal() && !continues_in_memory {
             let _permit = self.diagnosis_permits.acquire().await;
             let read_log = HostRequest::ReadAgentLog(query.clone());
             if let Ok(HostResponse::Log(mut page)) =
@@ -105,7 +108,7 @@ impl Agent {
             .map_err(|_| timeout_error)??;
         // The other node is not trusted to have escaped its text, or to give a time that can be shown.
         for line in &mut page.lines {
-            let time_ms = line.time_ms.filter(|time_ms| *time_ms < 1 << 44);
+            let time_ms = line.time_ms.filter(|time_ms| *time_ms < TIME_MS_LIMIT);
             *line = LogLine::new(time_ms, line.text.as_bytes());
         }
         Ok(page)

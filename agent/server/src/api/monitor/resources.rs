@@ -37,9 +37,10 @@ const DISK_CHECK_WAIT: Duration = Duration::from_secs(2);
 impl Serve<ListUsage> for Agent {
     async fn serve(&self, caller: &Caller, request: ListUsage) -> ApiResult<List<NodeUsage>> {
         let mut members = list_members(&self.node);
-        members.retain(|member| {
-            !member.state.is_gone() && (member.is_self || !matches!(caller, Caller::Forwarded(_)))
-        });
+        members.retain(|member| !member.state.is_gone());
+        if matches!(caller, Caller::Forwarded(_)) {
+            members.retain(|member| member.is_self);
+        }
         let is_live = request.live && members.len() <= LIVE_NODES_MAX;
         let local = if request.live {
             self.resources.measure_live().await
@@ -52,7 +53,12 @@ impl Serve<ListUsage> for Agent {
         if is_live && let Ok(_permit) = self.live_permits.try_acquire() {
             let mut answers = self.fan_out(caller, members.clone(), LIVE, |_| request.clone());
             while let Some((member, rows)) = answers.next().await {
-                live.extend(rows.ok().and_then(|mut rows| rows.pop()).map(|row| (member.id, row)));
+                // A node that gets this request forwarded answers with its own row only.
+                if let Ok(mut rows) = rows
+                    && let Some(row) = rows.pop()
+                {
+                    live.insert(member.id, row);
+                }
             }
         }
 

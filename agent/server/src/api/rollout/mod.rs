@@ -54,7 +54,9 @@ impl Serve<ContinueRollout> for Agent {
         let mut unreachable = records.unavailable(roster.others(membership.me), &alive, now_ms);
         // These refusals count only if the plan, which the transaction reads, drains or migrates.
         let may_drain = self.authorize_drain(caller);
-        let may_migrate = self.check_migrate_flag(caller, true, false);
+        let migrate = true;
+        let mark_only = false;
+        let may_migrate = self.check_migrate_flag(caller, migrate, mark_only);
         self.control_rollout(caller, Wait::Local, move |mut rollout, progress| {
             if rollout.plan.drain {
                 may_drain?;

@@ -117,6 +117,7 @@ fn drain_dry_run(member: &Member) -> DrainNode {
 }
 
 impl PlanNotes {
+    /// Notes the packages that an upgrade would remove. A node's `removals` are `None` if unknown.
     pub(super) fn add_removals(&mut self, nodes: Vec<NodeUpdates>, request: &StartRollout) {
         for NodeUpdates { id, removals, blocks_removals, .. } in nodes {
             let note = match removals.as_deref() {

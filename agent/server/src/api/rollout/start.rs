@@ -34,7 +34,8 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(15);
 impl Serve<StartRollout> for Agent {
     async fn serve(&self, caller: &Caller, mut request: StartRollout) -> ApiResult<RolloutStatus> {
         request.drain |= request.migrate;
-        self.check_migrate_flag(caller, request.migrate, false)?;
+        let mark_only = false;
+        self.check_migrate_flag(caller, request.migrate, mark_only)?;
         let membership = require_membership(&self.node)?;
         if matches!(caller, Caller::Forwarded(_)) {
             let message = "a rollout cannot be started with --node: run the command without it";
@@ -66,7 +67,9 @@ impl Serve<StartRollout> for Agent {
 
         // Check that the cluster is ready for a rollout.
         let records = read_replica(&membership, RolloutRecords::of).await?;
-        if records.blocks_start("", |node| roster.is_current(node), self.now_ms()) {
+        // This rollout has no ID yet, so every proposal is another's.
+        let own_id = "";
+        if records.blocks_start(own_id, |node| roster.is_current(node), self.now_ms()) {
             return Err(another_rollout_error());
         }
         let skipped = records.unavailable(roster.others(membership.me), &alive, self.now_ms());
@@ -108,7 +111,8 @@ impl Serve<StartRollout> for Agent {
             let started = agent.propose_and_confirm(&membership, &actor, rollout, force).await;
             if started.is_err() {
                 // A proposal that cannot be withdrawn expires.
-                let _ = membership.replica.write(path, withdrawal, actor, false).await;
+                let wants_receipts = false;
+                let _ = membership.replica.write(path, withdrawal, actor, wants_receipts).await;
             }
             started.map(|()| RolloutStatus { state: RolloutState::Running, ..planned })
         })
@@ -136,7 +140,8 @@ impl Agent {
         if request.command == UPGRADE {
             // Only a dry run waits for the nodes to read their package lists.
             if request.dry_run {
-                hosts = self.updates_of_members(caller, members, false).await;
+                let skip_packages = false;
+                hosts = self.updates_of_members(caller, members, skip_packages).await;
             }
             notes.add_removals(hosts, request);
         }
@@ -154,10 +159,12 @@ impl Agent {
         let id = rollout.id.clone();
         let now_ms = self.now_ms();
         let proposal = rollout.proposal_edit();
-        let proposed = membership.replica.transact(actor.clone(), true, move |replica, views| {
-            check_no_other_rollout(replica, &views.roster, &id, now_ms)?;
-            Ok(((), vec![proposal]))
-        });
+        let wants_receipts = true;
+        let proposed =
+            membership.replica.transact(actor.clone(), wants_receipts, move |replica, views| {
+                check_no_other_rollout(replica, &views.roster, &id, now_ms)?;
+                Ok(((), vec![proposal]))
+            });
         let ((), write) = proposed.await.map_err(transaction_error_to_api)?;
 
         let roster = membership.roster();
@@ -172,10 +179,12 @@ impl Agent {
 
         rollout.control.since_ms = self.now_ms();
         let now_ms = self.now_ms();
-        let confirmed = membership.replica.transact(actor.clone(), false, move |replica, views| {
-            check_no_other_rollout(replica, &views.roster, &rollout.id, now_ms)?;
-            Ok(((), RolloutRecords::confirm_edits(replica, &rollout)))
-        });
+        let wants_receipts = false;
+        let confirmed =
+            membership.replica.transact(actor.clone(), wants_receipts, move |replica, views| {
+                check_no_other_rollout(replica, &views.roster, &rollout.id, now_ms)?;
+                Ok(((), RolloutRecords::confirm_edits(replica, &rollout)))
+            });
         confirmed.await.map(drop).map_err(transaction_error_to_api)
     }
 }
@@ -195,7 +204,8 @@ fn check_no_other_rollout(
 /// Returns the members that a target or a list of names selects, sorted by name.
 fn select_members(mut members: Vec<Member>, on: &str) -> ApiResult<Vec<Member>> {
     members.retain(|member| !member.state.is_gone());
-    if on.contains(':') {
+    let is_filter = on.contains(':');
+    if is_filter {
         let target = Target::of_nodes(on).map_err(selection_error)?;
         // A bare word matches part of a name, which is too loose for a reboot.
         if !target.is_explicit() {

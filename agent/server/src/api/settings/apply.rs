@@ -137,9 +137,10 @@ fn planned_change(
 ) -> PlannedChange {
     let roster = &visibility.policy.roster;
     let WrittenChange { set, unset, removed } = super::written_change_to_api(change, roster);
-    let now = replica.document(&change.path).filter(|_| visibility.can_read(change.path.as_str()));
-    let now = now.map(snapshot_document).unwrap_or_default();
-    let mut was = snapshot_to_fields(&now, roster);
+    let readable =
+        replica.document(&change.path).filter(|_| visibility.can_read(change.path.as_str()));
+    let current = readable.map(snapshot_document).unwrap_or_default();
+    let mut was = snapshot_to_fields(&current, roster);
     was.retain(|field, _| removed || set.contains_key(field) || unset.contains(field));
     PlannedChange {
         path: reported_path(&change.path, removed, visibility),

@@ -78,16 +78,16 @@ pub(super) fn redact_hidden_documents(
     replica: &Replica,
     visibility: &VisibilityFilter,
 ) {
+    // This returns `None` if the text is not the path of a document.
     let can_read = |text: &str| {
         replica.document(&Path::setting(text).ok()?)?;
         Some(visibility.can_read(text))
     };
     if can_read(&usage.by) == Some(false) {
         (usage.by, usage.at) = (HIDDEN.to_owned(), HIDDEN.to_owned());
-        usage.why = usage
-            .why
-            .take()
-            .map(|_| "a hook or template that you may not read has not applied it".to_owned());
+        if let Some(why) = &mut usage.why {
+            *why = String::from("a hook or template that you may not read has not applied it");
+        }
     } else if let Some(why) = &mut usage.why {
         *why = redact_paths(why, can_read);
     }

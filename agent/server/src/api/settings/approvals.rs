@@ -55,7 +55,8 @@ impl Serve<ApproveDestination> for Agent {
         let path = parse_path(&named)?;
         let now_ms = self.now_ms();
         let name = path.to_string();
-        let (report, version) = oneshot::channel();
+        // `decide` returns only edits, so the document's stamp and ETag leave it through a channel.
+        let (sender, receiver) = oneshot::channel();
         let visibility = self.visibility_filter(caller);
         let decide = move |replica: &Replica, _: &_, visibility: &VisibilityFilter| {
             let document = replica.document(&path).filter(|document| document.exists());
@@ -65,7 +66,8 @@ impl Serve<ApproveDestination> for Agent {
                 let changed = WriteError::Changed { path, expected, found };
                 return Err(write_error_to_api(WriteFailure::Rule(changed)));
             }
-            let _ = report.send((document.stamp().map(|stamp| stamp.to_string()), found));
+            // This fails only if the request was cancelled.
+            let _ = sender.send((document.stamp().map(|stamp| stamp.to_string()), found));
 
             let Some(pending) = Pending::of(replica, &path) else { return Ok(Vec::new()) };
             for secret in &pending.secrets {
@@ -87,7 +89,7 @@ impl Serve<ApproveDestination> for Agent {
         };
         let committed = commit_and_wait(&self.node, &visibility, wait, timeout, decide).await?;
 
-        let (stamp, etag) = version.await.unwrap_or_default();
+        let (stamp, etag) = receiver.await.unwrap_or_default();
         let changed = committed.has_changes;
         let wait = committed.wait;
         Ok(WriteOutcome { path: name, stamp: stamp.unwrap_or_default(), etag, changed, wait })

@@ -122,10 +122,11 @@ impl Serve<ListConflicts> for Agent {
         });
         let snapshot = snapshot.await.map_err(write_error_to_api)?;
 
-        let sides: usize = snapshot.iter().map(|(_, sides)| size_of_val(&**sides)).sum();
-        let held_bytes = size_of_val(&*snapshot) + sides;
+        let sides_bytes: usize = snapshot.iter().map(|(_, sides)| size_of_val(&**sides)).sum();
+        let held_bytes = size_of_val(&*snapshot) + sides_bytes;
         let conflicts = snapshot.into_iter().map(move |(field, sides)| {
             let roster = roster.clone();
+            // A losing value is in the response twice: in its edit, and in its whole change.
             let bytes = sides.iter().map(|change| 2 * change.size_bytes()).sum();
             Lazy::new(bytes, move || Conflict {
                 path: sides[0].path.to_string(),

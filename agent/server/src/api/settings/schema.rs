@@ -55,12 +55,14 @@ fn mark_descriptions(section: &Section, info: &mut SectionInfo) {
         }
     }
     for field in &mut info.fields {
-        let types = section.types.iter().map(|kind| kind.name).filter(|name| {
+        // The types that have an effect, but ignore this field.
+        let ignoring_types = section.types.iter().map(|kind| kind.name).filter(|name| {
             !section.is_type_stored_only(name)
                 && section.is_field_stored_only(Some(name), &field.name)
         });
-        let types = Vec::from_iter(types).join(", ");
-        if section.is_field_stored_only(None, &field.name) {
+        let types = Vec::from_iter(ignoring_types).join(", ");
+        let is_ignored_by_all_types = section.is_field_stored_only(None, &field.name);
+        if is_ignored_by_all_types {
             field.about += MARK;
         } else if !types.is_empty() {
             field.about += &format!(" (stored only for {types})");
@@ -71,17 +73,25 @@ fn mark_descriptions(section: &Section, info: &mut SectionInfo) {
 /// Adds the annotation `x-stored-only` for programs. It has the names of the `types`, and of the
 /// `fields` for each type, or for `""` in a section without types.
 fn annotate_json_schema(section: &Section, info: &mut SectionInfo) {
-    let types = section.types.iter().map(|kind| kind.name);
-    let types = Vec::from_iter(types.filter(|name| section.is_type_stored_only(name)));
-    let untyped = section.types.is_empty().then_some(None);
-    let fields = section.types.iter().map(Some).chain(untyped).filter_map(|of_type| {
-        let type_name = of_type.map(|kind| kind.name);
-        let names = section.rules(of_type).map(|rule| rule.name);
-        let names =
-            Vec::from_iter(names.filter(|field| section.is_field_stored_only(type_name, field)));
-        (!names.is_empty()).then(|| (type_name.unwrap_or_default(), names))
-    });
-    let fields = BTreeMap::from_iter(fields);
+    let type_names = section.types.iter().map(|kind| kind.name);
+    let types = Vec::from_iter(type_names.filter(|name| section.is_type_stored_only(name)));
+
+    let mut document_types = Vec::from_iter(section.types.iter().map(Some));
+    if document_types.is_empty() {
+        // The documents of this section have no type.
+        document_types.push(None);
+    }
+    let mut fields = BTreeMap::new();
+    for document_type in document_types {
+        let type_name = document_type.map(|kind| kind.name);
+        let mut field_names = Vec::from_iter(section.rules(document_type).map(|rule| rule.name));
+        field_names.retain(|field| section.is_field_stored_only(type_name, field));
+        if !field_names.is_empty() {
+            fields.insert(type_name.unwrap_or_default(), field_names);
+        }
+    }
+
+    // All fields of a stored-only type are stored only too, so `fields` also covers `types`.
     if !fields.is_empty() {
         info.json_schema["x-stored-only"] = json!({"types": types, "fields": fields});
     }

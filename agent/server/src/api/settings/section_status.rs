@@ -166,6 +166,7 @@ impl Agent {
 }
 
 /// Applies the `nodes` and `disable` of a network document's vnet and zone to its own fields.
+/// `nodes` has, by ID, the nodes of each document that takes effect.
 fn inherit_scope(
     path: &Path,
     fields: &mut Fields,
@@ -174,8 +175,11 @@ fn inherit_scope(
 ) {
     let type_name = fields.get(TYPE).and_then(Value::as_str);
     match section.id_in(path.as_str()).and_then(|id| nodes.get(id)) {
-        Some(nodes) => fields.extend(nodes.clone().map(|nodes| ("nodes".to_owned(), nodes.into()))),
+        Some(Some(nodes)) => drop(fields.insert("nodes".to_owned(), nodes.clone().into())),
+        // It takes effect on all nodes.
+        Some(None) => {}
         None if type_name.is_none_or(|name| section.is_type_stored_only(name)) => {}
+        // The document or a parent is disabled, or a parent is stored only.
         None => drop(fields.insert("disable".to_owned(), true.into())),
     }
 }
@@ -187,6 +191,7 @@ fn unreported_nodes(fields: &Fields, ids: &BTreeMap<&str, String>) -> Vec<Docume
         true => (DocumentState::Disabled, None),
         false => (DocumentState::Unknown, Some("the node does not answer")),
     };
+    // A document without `nodes` applies to all of them.
     let listed = fields.get("nodes").and_then(Value::as_array);
     let listed = listed.map(|nodes| BTreeSet::from_iter(nodes.iter().filter_map(Value::as_str)));
     let nodes = ids.iter().filter(|(name, id)| {

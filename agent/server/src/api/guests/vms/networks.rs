@@ -28,6 +28,9 @@ pub(super) enum AddressSource {
 /// Port 67, as `/proc/net/udp` writes it.
 const DHCP_PORT_SUFFIX: &str = ":0043";
 
+/// How an IPv6 link-local address starts.
+const LINK_LOCAL_PREFIX: &str = "fe80:";
+
 /// A snapshot of the host's network devices.
 #[derive(Default)]
 pub(super) struct HostDevices {
@@ -87,7 +90,8 @@ impl HostDevices {
         let Some(device) = self.devices.iter().find(|device| device.name == bridge) else {
             return AddressSource::Unknown;
         };
-        let has_address = device.addresses.iter().any(|address| !address.starts_with("fe80:"));
+        let has_address =
+            device.addresses.iter().any(|address| !address.starts_with(LINK_LOCAL_PREFIX));
         match (self.has_uplink(device), has_address) {
             (true, true) => AddressSource::Lan,
             (false, false) => AddressSource::Nowhere,

@@ -140,6 +140,7 @@ impl Agent {
             }
         }
 
+        // A path is affected if it names the node, or one of its VMs under any host of that VM.
         summary.grantees = visibility.grantees_on(|path| {
             let Some(named) = path.node() else { return false };
             let Some(uuid) = path.vm_uuid() else { return named == node };

@@ -23,6 +23,7 @@ impl Serve<ListHostDevices> for Agent {
         let node = self.id();
         let node_audit = visibility.authorize(Privilege::NodeAudit.on(Resource::Node(&node)));
         let may_see_hardware = node_audit.is_ok();
+        // Either privilege is enough. If both are missing, the error names `node.audit`.
         if visibility.authorize_new_passthrough(&node, Kind::Vm).is_err() {
             node_audit?;
         }

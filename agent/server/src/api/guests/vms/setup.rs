@@ -93,7 +93,7 @@ impl Agent {
         settings: &VmSettings,
         bridges: &[Device],
     ) -> ApiResult<VmHost> {
-        let [allowlist, _] = self.guests.helper().files();
+        let [allowlist, _socket] = self.guests.helper().files();
         let metadata = tokio::fs::metadata(allowlist).await;
         let inputs = HostInputs {
             allowlist_modified: metadata.and_then(|metadata| metadata.modified()).ok(),

@@ -48,8 +48,9 @@ impl Serve<CheckNode> for Agent {
             return Ok(self.check_paths(caller, Some(self.resolve_node_id(peer)?)).await);
         }
         let status = self.serve(caller, GetStatus {}).await?;
+        let only_peer = None;
         let (paths, helper, settings, alerts, config, targets, realms, vms) = tokio::join!(
-            self.check_paths(caller, None),
+            self.check_paths(caller, only_peer),
             self.check_helper(),
             self.check_settings(caller),
             self.check_alerts(caller),
@@ -120,6 +121,7 @@ impl Agent {
             return Some(Finding::failed("web", message, remedy));
         }
         let soon = peerage_host::clock::rfc3339(self.now_ms() + EXPIRY_MARGIN.as_millis() as u64);
+        // Times in RFC 3339 and UTC sort as text.
         if let Some(expires) = &web.expires
             && *expires < soon
         {

@@ -35,6 +35,9 @@ const MTU_MAX: usize = 9000;
 const IPV4_HEADER_BYTES: usize = 28;
 const IPV6_HEADER_BYTES: usize = 48;
 
+/// Maximum number of IP addresses that are probed for one host name.
+const RESOLVED_ADDRESSES_MAX: usize = 4;
+
 const ATTEMPTS: usize = 3;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(600);
 const DNS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -90,6 +93,7 @@ impl Agent {
         if !is_directly_reached(member) {
             return false;
         }
+        // The ID is only padding, which makes the request larger than a packet.
         let request = GetTask { id: "0".repeat(2 * FULL_BYTES) };
         if timeout(LARGE_REQUEST_TIMEOUT, self.ask(caller, other, &request)).await.is_ok() {
             return false;
@@ -117,6 +121,7 @@ async fn check_member(own: &str, member: &Member) -> Vec<Finding> {
     let results =
         join_all(member.addresses.iter().map(|address| check_address(own, &member.name, address)))
             .await;
+    // A warning is about the MTU of an address that does answer.
     let any_works = results
         .iter()
         .any(|finding| finding.as_ref().is_none_or(|finding| finding.level == Level::Warning));
@@ -140,7 +145,9 @@ async fn check_address(own: &str, name: &str, address: &str) -> Option<Finding> 
             format!("add the name to DNS or /etc/hosts, or run `peerage links set` on {name}"),
         ));
     };
-    let results = join_all(resolved.iter().take(4).map(|address| probe(*address))).await;
+    let results =
+        join_all(resolved.iter().take(RESOLVED_ADDRESSES_MAX).map(|address| probe(*address))).await;
+    // The first probe that got an answer counts, or else the last error.
     let error = match results.into_iter().reduce(Result::or)? {
         Ok(dropped_mtu) => {
             return dropped_mtu.map(|mtu| {
@@ -203,6 +210,7 @@ async fn probe(address: SocketAddr) -> io::Result<Option<usize>> {
     Ok((is_dropped && exchange(&socket, FULL_BYTES).await.is_ok()).then_some(mtu))
 }
 
+/// Sends a probe of this size until any answer arrives, at most [`ATTEMPTS`] times.
 async fn exchange(socket: &UdpSocket, bytes: usize) -> io::Result<()> {
     // A long header with the version, and two connection IDs of eight bytes.
     let mut packet = [&[0xc0, 0x1a, 0x2a, 0x3a, 0x4a, 8][..], &[1; 8], &[8], &[2; 8]].concat();
@@ -212,7 +220,9 @@ async fn exchange(socket: &UdpSocket, bytes: usize) -> io::Result<()> {
         if let Ok(received) = timeout(ATTEMPT_TIMEOUT, socket.recv(&mut [0; 128])).await {
             return received.map(drop);
         }
-        socket.take_error()?.map_or(Ok(()), Err)?;
+        if let Some(error) = socket.take_error()? {
+            return Err(error);
+        }
     }
     Err(io::ErrorKind::TimedOut.into())
 }

@@ -29,7 +29,7 @@ impl Serve<RestoreVm> for Agent {
 
         let RestoreVm { storage, uuid, backup, mut options, dry_run, .. } = request;
         let is_in_place = options.in_place;
-        let disk_target = options.disk.as_ref().map(|disk| disk.to.clone());
+        let vm_for_disk = options.disk.as_ref().map(|disk| disk.to.clone());
         let backup_id =
             self.find_backup(caller, sender, BackupRef { storage, uuid, backup }).await?.id;
         let sections = [ALL_STORAGES.to_owned(), ALL_NETWORKS.to_owned()];
@@ -56,7 +56,7 @@ impl Serve<RestoreVm> for Agent {
         let plan = planner.plan(&request).await?;
 
         // The new disk takes space, also on a storage that the VM already uses.
-        if let Some(id) = &disk_target {
+        if let Some(id) = &vm_for_disk {
             let vm = self.read_local_vm(caller, id).await?;
             for disk in &plan.disks {
                 if vm.disks.iter().all(|old| old.name != disk.name) {
@@ -136,7 +136,7 @@ fn pool_of_original(visibility: &VisibilityFilter, request: &RestoreVm) -> Optio
     let nodes = visibility.policy.access.pools().nodes_with(request.uuid.engine(), uuid);
     let pools: BTreeSet<_> =
         nodes.map(|node| visibility.pool_of_vm(&node.to_string(), uuid)).collect();
-    // Unrelated VMs can have the same UUID.
+    // Unrelated VMs can have the same UUID, so all nodes must agree on one pool.
     let [Some(id)] = Vec::from_iter(pools)[..] else { return None };
     let permitted = visibility.pools_for_new_vms(&request.node, request.uuid.kind());
     permitted.iter().any(|pool| pool.id == id).then_some(id)

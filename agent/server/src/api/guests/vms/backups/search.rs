@@ -20,6 +20,8 @@ use crate::api::guests::vms::planner::storage_path;
 use crate::api::members::list_members;
 use crate::api::{Agent, Target};
 
+/// How many members are asked at once, and the timeout.
+///
 /// The timeout exceeds that of a node for a storage that hangs, so that the node can report that.
 const LIMITS: FanOut = FanOut { asks_suspects: true, ..FanOut::new(32, Duration::from_secs(15)) };
 
@@ -105,6 +107,7 @@ impl Agent {
             self.fan_out(caller, members, LIMITS, |_| query.clone()).collect().await;
         let mut node_lists = Vec::new();
         for (member, mut response) in responses {
+            // `fan_out` asks only other nodes.
             if member.is_self {
                 let own_list = self.list_backups_of_node(caller, query.clone()).await;
                 response = own_list.map_err(MemberError::Failed);

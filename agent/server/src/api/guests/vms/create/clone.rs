@@ -23,11 +23,13 @@ impl Serve<CloneVm> for Agent {
         let source_pool = visibility.pool_of_vm(&source_node, request.uuid.as_str());
         let pool = visibility.place_new_vm(new_vm, source_pool)?;
         if let Some(node) = &request.options.target {
+            // An empty name means "no pool", whereas `None` would let a default be chosen.
             let same_pool = pool.map(|id| id.to_string()).unwrap_or_default();
             let moved_vm =
                 NewVm { kind, node, pool: Some(&same_pool), starts: request.options.start };
             visibility.place_new_vm(moved_vm, None)?;
         }
+        // A node that got the request forwarded cannot ask other nodes in turn.
         if let Some(target) = target
             && !matches!(caller, Caller::Forwarded(_))
         {

@@ -38,13 +38,13 @@ impl Agent {
         self.vms.check_delivery_target(&target)?;
 
         // Only a shared storage takes the clone at once. For any other, the migration copies it.
-        let mut storage = None;
+        let mut target_storage = None;
         if let Some(id) = &options.storage {
             visibility.authorize_use(&storage_path(id))?;
             let is_shared =
                 planner.context.storages.iter().any(|local| local.id == *id && local.is_shared);
             if !is_shared {
-                storage = options.storage.take();
+                target_storage = options.storage.take();
             }
         }
         options.target = None;
@@ -53,8 +53,12 @@ impl Agent {
         planner.notes.push(format!("the clone is made on {own_name}, and then moves to {name}"));
 
         let may_pass_devices = visibility.authorize_new_passthrough(&node, kind).is_ok();
-        let delivery =
-            Delivery { target, storage, may_pass_devices, context: planner.context.clone() };
+        let delivery = Delivery {
+            target,
+            storage: target_storage,
+            may_pass_devices,
+            context: planner.context.clone(),
+        };
         let agent = self.clone();
         let user = self.caller_label(caller);
         Ok(Box::new(move |vm: VmDetails, job: JobContext| {

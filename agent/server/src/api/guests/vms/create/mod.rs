@@ -134,7 +134,8 @@ fn name_default_user(options: &mut VmOptions) {
     let settings = &mut options.cloud_init;
     let Some(name) = options.image.as_ref().map(ImageRef::name) else { return };
     let Some(entry) = catalog::find_origin(name.as_str()) else { return };
-    let is_vendor_file = entry.url(None).ends_with(&format!("/{name}"));
+    let mirror = None;
+    let is_vendor_file = entry.url(mirror).ends_with(&format!("/{name}"));
     let is_from_vendor = is_vendor_file || name.as_str() == entry.stored_name();
     if is_from_vendor && options.os == OsType::Linux && settings.user_data.is_none() {
         settings.user.get_or_insert_with(|| entry.user.to_owned());

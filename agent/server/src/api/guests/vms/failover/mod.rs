@@ -28,6 +28,7 @@ use crate::api::fan_out::{FanOut, MemberError};
 use crate::api::members::list_members;
 use crate::api::{Agent, Serve};
 
+/// How many members are asked at once, and the timeout.
 const LIMITS: FanOut = FanOut::new(32, NODE_TIMEOUT);
 
 /// How long a node checks the VMs of one storage.
@@ -47,7 +48,7 @@ impl Serve<GetFailover> for Agent {
             takes_part && !member.is_self && !is_forwarded
         });
 
-        let is_listed = records.nodes.contains_key(&self.node.id());
+        let takes_part = records.nodes.contains_key(&self.node.id());
         let ask_others = async {
             if members.is_empty() {
                 return Vec::new();
@@ -55,7 +56,8 @@ impl Serve<GetFailover> for Agent {
             let _permit = self.fan_out_permits.acquire().await;
             self.fan_out(caller, members, LIMITS, |_| request.clone()).collect().await
         };
-        let (local, answers) = tokio::join!(self.observe_failover(is_listed, &request), ask_others);
+        let (local, answers) =
+            tokio::join!(self.observe_failover(takes_part, &request), ask_others);
         status.merge(local?);
         for (member, answer) in answers {
             status.merge(member_report(member, answer));
@@ -102,12 +104,12 @@ impl Agent {
     /// Returns what this node sees. It starts no worker unless the node takes part in failover.
     async fn observe_failover(
         &self,
-        is_listed: bool,
+        takes_part: bool,
         request: &GetFailover,
     ) -> ApiResult<FailoverStatus> {
         let mut status = FailoverStatus::default();
         let reports = self.vms.failover_reports();
-        if !is_listed && reports.is_empty() {
+        if !takes_part && reports.is_empty() {
             return Ok(status);
         }
 
@@ -229,6 +231,7 @@ impl Agent {
         Ok(ids)
     }
 
+    /// Disarms failover in the whole cluster, or arms it if `order` is `None`.
     async fn set_disarmament(
         &self,
         caller: &Caller,
@@ -263,10 +266,15 @@ fn explain_absent_nodes(
 
 /// Adds a node to a VM's candidates or to its obstacles. A VM that was not checked gets neither.
 fn add_verdict(vm: &mut FailoverVm, node: &str, obstacles: &ApiResult<Obstacles>) {
-    let reason = match obstacles.as_ref().map(|checked| checked.get(&vm.uuid)) {
-        Ok(None) => return,
-        Ok(Some(None)) => return vm.candidates.push(node.to_owned()),
-        Ok(Some(Some(reason))) => reason.clone(),
+    let reason = match obstacles {
+        Ok(checked) => {
+            let Some(obstacle) = checked.get(&vm.uuid) else { return };
+            let Some(reason) = obstacle else {
+                vm.candidates.push(node.to_owned());
+                return;
+            };
+            reason.clone()
+        }
         Err(error) => error.message.clone(),
     };
     vm.obstacles.push(TakeoverObstacle { node: node.to_owned(), reason });

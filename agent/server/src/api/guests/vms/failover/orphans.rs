@@ -36,6 +36,7 @@ pub(super) struct Candidate {
     pub(super) hosts: BTreeSet<NodeId>,
     /// Those of `hosts` whose permissions and tags follow the VM.
     pub(super) former_hosts: BTreeSet<NodeId>,
+    /// Whether the record may have been written by another cluster.
     pub(super) may_be_foreign: bool,
 }
 
@@ -129,7 +130,7 @@ impl ClusterView<'_> {
         let owner = self.find_owner(&stored, &hosts);
         let may_be_foreign = match &stored.cluster {
             Some(cluster) => *cluster != self.id || owner.is_none(),
-            // A record of 0.3 has only a node's name, which another cluster may use as well.
+            // A record from peerage 0.3 has only a node's name, which another cluster may use too.
             None => !owner.is_some_and(|owner| hosts.contains(&owner)),
         };
         let listed = RecoverableVm {
@@ -157,7 +158,7 @@ impl ClusterView<'_> {
             return Some(self.roster.member(&id.parse().ok()?)?.id);
         }
 
-        // The name in a record of 0.3 may be outdated, or belong to a replacement by now.
+        // The name in a record from peerage 0.3 may be outdated, or belong to a replacement by now.
         let key = GuestKey { engine: Engine::Libvirt, key: stored.id.to_string() };
         for (node, known) in &self.inventories {
             if known.inventory.guest(&key).is_some() {
@@ -165,7 +166,10 @@ impl ClusterView<'_> {
             }
         }
         let named = self.roster.all().filter(|member| member.name == stored.node);
-        Some(named.max_by_key(|member| (hosts.contains(&member.id), member.is_current()))?.id)
+        // Prefer a node under which the cluster knows the VM, and then a current member.
+        let likeliest =
+            named.max_by_key(|member| (hosts.contains(&member.id), member.is_current()))?;
+        Some(likeliest.id)
     }
 
     fn state_of(&self, node: Option<NodeId>) -> OwnerState {

@@ -159,29 +159,30 @@ impl Agent {
         request: &RecoverVm,
         visibility: &VisibilityFilter,
     ) -> ApiResult<Option<String>> {
-        let mut members = self.all_nodes();
-        members.retain(|member| Some(member.id) != candidate.owner);
-        let total = members.len();
-        members.retain(|member| member.state != MemberState::Alive);
-        let count = members.len();
+        let mut witnesses = self.all_nodes();
+        witnesses.retain(|member| Some(member.id) != candidate.owner);
+        let unreachable: Vec<_> =
+            witnesses.iter().filter(|member| member.state != MemberState::Alive).collect();
+        let count = unreachable.len();
         if count == 0 || candidate.owner == Some(self.node.id()) {
             return Ok(None);
         }
 
         let node = self.node.name();
         let owner = &candidate.listed.owner;
-        let may_see_all = members.iter().all(|member| {
+        let may_see_all = unreachable.iter().all(|member| {
             let id = member.id.to_string();
             visibility.is_allowed(Privilege::MemberAudit.on(Resource::Node(&id)))
         });
         let message = if may_see_all {
-            let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
+            let names: Vec<&str> = unreachable.iter().map(|member| member.name.as_str()).collect();
             let names = names.join(", ");
             format!("{node} cannot ask {names} whether {owner} is reachable")
         } else {
             format!("{node} cannot ask {count} of the other members whether they reach {owner}")
         };
-        if 2 * count < total || request.force {
+        let reaches_majority = 2 * count < witnesses.len();
+        if reaches_majority || request.force {
             return Ok(Some(message));
         }
         let error = ApiError::new(ErrorCode::NeedsForce, message)

@@ -25,7 +25,7 @@ impl Agent {
         // Nodes take part on the storage that has the lease, and fencing unmounts only that one.
         let context = self.vms.failover_context().await?;
         let described = context.storages.iter().find(|storage| storage.id == disk_storage);
-        let storage = described.and_then(|rbd| rbd.lease_storage()).unwrap_or(disk_storage);
+        let storage = described.and_then(|storage| storage.lease_storage()).unwrap_or(disk_storage);
         let mut warnings = self.bystander_warnings(caller, plan, storage).await?;
 
         let Some(membership) = self.node.membership() else { return Ok(warnings) };

@@ -37,6 +37,7 @@ pub(super) struct Identity {
 struct Records {
     origins: Vec<PveOrigin>,
     expected: Vec<ExpectedVm>,
+    /// The nodes on which the VM index has the UUID.
     indexed_on: Vec<NodeId>,
     reservations: Vec<ImportReservation>,
     tag_rules: TagRules,
@@ -208,9 +209,8 @@ impl Claim<'_> {
     /// It asks the inventories, because no lock shows that another host uses a shared block device.
     fn check_original_is_stopped(&mut self, source: &ImportSource) -> ApiResult<()> {
         let running = self.guests().find(|(node, guest)| {
-            self.is_original(*node, guest)
-                && !guest.state.is_off()
-                && self.listings[node].age.is_none()
+            let is_listing_current = self.listings[node].age.is_none();
+            self.is_original(*node, guest) && !guest.state.is_off() && is_listing_current
         });
         let Some((node, _)) = running else {
             if matches!(source, ImportSource::Local(_)) {
@@ -353,7 +353,8 @@ impl Claim<'_> {
     /// Returns the tag with the VMID, unless another VM has it. A second copy gets no permissions.
     fn claim_vmid_tag(&mut self) -> Option<String> {
         let tag = format!("{VMID_TAG_PREFIX}{}", self.identity.inheritance.vmid);
-        if (self.options.new_uuid || self.vm.container) && self.options.new_macs {
+        let gets_new_uuid = self.options.new_uuid || self.vm.container;
+        if gets_new_uuid && self.options.new_macs {
             self.identity.inheritance.gets_grants = false;
             let effect = "with a new UUID and new MAC addresses it is another VM, so the original's \
                           permissions and backup jobs do not apply";
@@ -369,7 +370,7 @@ impl Claim<'_> {
         if !is_taken && self.records.reservations.iter().all(|other| !other.tags.contains(&tag)) {
             return Some(tag);
         }
-        if self.options.new_uuid || self.vm.container {
+        if gets_new_uuid {
             self.identity.inheritance.gets_grants = false;
         }
         let effect = "another VM has this tag, so imported backup jobs do not select this one";
@@ -397,8 +398,9 @@ impl Claim<'_> {
             let may_set = may_set_all
                 || (is_own_vmid && has_original)
                 || !self.records.tag_rules.is_reserved(tag);
+            let is_other_vmid = !is_own_vmid && tag.starts_with(VMID_TAG_PREFIX);
             let is_allowed = may_set
-                && (is_own_vmid || !tag.starts_with(VMID_TAG_PREFIX))
+                && !is_other_vmid
                 && self.labels.tag_edit(&node, Some(&guest), (tags, &[])).is_ok();
             if !is_allowed {
                 tags.pop();
@@ -452,7 +454,9 @@ impl Claim<'_> {
             }
         }
 
-        if let Some(id) = inheritance.pool.filter(|_| inheritance.gets_grants) {
+        if let Some(id) = inheritance.pool
+            && inheritance.gets_grants
+        {
             let name = access.pools().name_of(&id);
             notes.push(describe_pool(self.vm.kind(), &name));
         }

@@ -100,6 +100,7 @@ impl UploadRequest for UploadVm {
         let source = ImportSource::Upload(printable(&self.file_name));
         let (import, accepted) = agent.plan_import(caller, source, options, Some(&head)).await?;
 
+        // The client gets the plan as JSON, before the import starts.
         let socket = data.socket.clone();
         for part in serde_json::json!(accepted).to_string().as_bytes().chunks(UPLOAD_CHUNK_BYTES) {
             socket.send(Message::Data(Channel::Main, Bytes::copy_from_slice(part))).await;
@@ -178,8 +179,9 @@ impl Agent {
         if vm.proxmox && !order.options.new_macs {
             warnings.push(STOP_THE_ORIGINAL.to_owned());
         }
-        let sets_order = Privilege::GuestPower.on(Resource::ThisNode);
-        if !plan.startup.is_empty() && self.visibility_filter(caller).authorize(sets_order).is_err()
+        let start_order_right = Privilege::GuestPower.on(Resource::ThisNode);
+        if !plan.startup.is_empty()
+            && self.visibility_filter(caller).authorize(start_order_right).is_err()
         {
             order.options.drop.push("startup".to_owned());
             plan.startup = Startup::default();

@@ -87,7 +87,8 @@ impl Planner<'_> {
 
         let host = self.offer().await?;
         let usable = V3_CPUS.into_iter().find(|model| {
-            host.cpus.iter().any(|cpu| cpu == model) && (host.kvm || *model != "host")
+            let lacks_kvm = *model == "host" && !host.kvm;
+            host.cpus.iter().any(|cpu| cpu == model) && !lacks_kvm
         });
         let Some(cpu) = usable else {
             let node = &self.context.node;
@@ -116,7 +117,8 @@ impl Planner<'_> {
         let disk_storage = options.disks.first().and_then(|disk| disk.storage.as_deref());
         let named = Some(image.storage()).filter(|id| !id.is_empty());
         // A linked disk must be on the storage of its image.
-        if let Some(id) = named.or(disk_storage.filter(|_| options.linked)) {
+        let linked_storage = if options.linked { disk_storage } else { None };
+        if let Some(id) = named.or(linked_storage) {
             self.check_storage(id, purpose)?;
             return Ok(vec![id.to_owned()]);
         }
@@ -179,7 +181,7 @@ impl Planner<'_> {
             return Err(unavailable_here(error));
         };
 
-        // No node has the image, so the job downloads it.
+        // No node has the image, so the job downloads it. Its size is not known yet.
         let mirror = catalog_mirror(&*require_membership(&self.agent.node)?).await?;
         let url = entry.url(mirror.as_deref());
         self.notes.push(format!("{node} first downloads {url} as {image}"));

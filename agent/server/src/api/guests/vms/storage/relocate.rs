@@ -56,6 +56,7 @@ impl Agent {
         let settings = self.vms.settings().await?;
         let mut storage = settings.defined_storage(id)?.clone();
         if let StorageBackend::Directory { path, mount_point, .. } = &mut storage.backend {
+            // A mount point that is the storage's own directory moves with it.
             if mount_point.as_deref().map(Path::new) == Some(Path::new(path.as_str())) {
                 *mount_point = Some(directory.to_owned());
             }

@@ -54,7 +54,7 @@ struct PathChange {
     timeout: Option<Span>,
     old_directory: String,
     directory: String,
-    /// The nodes that the storage is restricted to.
+    /// The nodes that the storage is restricted to, or `None` if it is on all of them.
     nodes: Option<Vec<String>>,
     /// The backup jobs that have accepted the storage as it was.
     backup_jobs: Vec<String>,
@@ -199,6 +199,8 @@ impl PathChange {
         Ok(followers)
     }
 
+    /// Returns whether a VM has a file on the storage outside the new directory. A repetition also
+    /// catches a VM that still expects another directory or mount point.
     fn must_follow(&self, vm: &VmUsage) -> bool {
         let mut volumes =
             vm.volumes.iter().filter(|volume| volume.storage.as_ref() == Some(&self.storage));
@@ -292,7 +294,8 @@ impl MoveJob {
         loop {
             let details = agent.serve(caller, FollowTask::until_end(&id)).await?;
             if let Some(outcome) = details.outcome::<IgnoredAny>() {
-                let whole = agent.serve(caller, FollowTask::after(&id, 0)).await?;
+                let lines_to_skip = 0;
+                let whole = agent.serve(caller, FollowTask::after(&id, lines_to_skip)).await?;
                 for warning in warnings_in(&whole.record.output) {
                     job.report(&warning_line(&warning));
                 }

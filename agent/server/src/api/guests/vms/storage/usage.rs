@@ -29,7 +29,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// The VMs of one node.
 pub(super) struct NodeUsage {
     pub(super) host: Host,
-    /// The VMs in its last known inventory.
+    /// The IDs and names of the VMs in its last known inventory.
     pub(super) listed: Vec<(VmId, String)>,
     /// What the VMs use, or why that is unknown.
     pub(super) vms: ApiResult<Vec<VmUsage>>,
