@@ -136,7 +136,11 @@ fn needs_escapes(text: &str) -> bool {
     let (words, rest) = text.as_bytes().as_chunks();
     let words = words.iter().map(|word| u64::from_ne_bytes(*word));
     words.chain(rest.iter().map(|byte| repeated(*byte))).any(|word| {
-        below(word, b' ') | below(word ^ repeated(b'"'), 1) | below(word ^ repeated(b'\\'), 1) != 0
+        let controls = below(word, b' ');
+        // XOR turns each matching byte into zero, the only value below 1.
+        let quotes = below(word ^ repeated(b'"'), 1);
+        let backslashes = below(word ^ repeated(b'\\'), 1);
+        (controls | quotes | backslashes) != 0
     })
 }
 

@@ -18,6 +18,9 @@ const TOKEN_CHARS_MIN: usize = 32;
 /// Shorter values are not masked: they are settings such as a TTL, and would garble other text.
 const SECRET_BYTES_MIN: usize = 4;
 
+/// A lowercase word of at least this length is taken for a key rather than for prose.
+const KEY_BYTES_MIN: usize = 12;
+
 /// Given the text after a marker, returns where in it the secret is, if there is one.
 type Locator = fn(&str) -> Option<Range<usize>>;
 
@@ -72,18 +75,21 @@ fn url_password(rest: &str) -> Option<Range<usize>> {
         .split(|character: char| character == '/' || character == '?' || character.is_whitespace())
         .next()?;
     let (user, password) = authority.rsplit_once('@')?.0.split_once(':')?;
+    let start = user.len() + 1;
     // Messages show the syntax with this placeholder.
-    (password != "PASSWORD").then(|| user.len() + 1..user.len() + 1 + password.len())
+    (password != "PASSWORD").then_some(start..start + password.len())
 }
 
 fn header_value(rest: &str) -> Option<Range<usize>> {
-    Some(usize::from(rest.starts_with(' '))..rest.find('\n').unwrap_or(rest.len()))
+    let after_space = usize::from(rest.starts_with(' '));
+    let line_end = rest.find('\n').unwrap_or(rest.len());
+    Some(after_space..line_end)
 }
 
 /// Returns whether a text begins with an ordinary word, and not with an authentication scheme or a key.
 fn is_prose(text: &str) -> bool {
     let word = text.split_whitespace().next().unwrap_or_default().trim_end_matches([',', '.']);
-    word.len() < 12
+    word.len() < KEY_BYTES_MIN
         && word.bytes().all(|byte| byte.is_ascii_lowercase())
         && !["basic", "bearer", "token"].contains(&word)
 }
@@ -104,7 +110,9 @@ impl SecretMask {
         let lines = secrets.flat_map(|secret| secret.lines()).map(str::trim);
         let spellings = lines.filter(|line| line.len() >= SECRET_BYTES_MIN).flat_map(|line| {
             let json = line.replace('\\', "\\\\").replace('"', "\\\"");
-            [line.to_owned(), url_encoded(line, false), json, BASE64_NOPAD.encode(line.as_bytes())]
+            let keep_slashes = false;
+            let percent_encoded = url_encoded(line, keep_slashes);
+            [line.to_owned(), percent_encoded, json, BASE64_NOPAD.encode(line.as_bytes())]
         });
         let mut spellings = Vec::from_iter(spellings);
         spellings.sort_by_key(|text| Reverse(text.len()));

@@ -258,9 +258,8 @@ fn find_altered_number(json: &str, is_unchanged: fn(&str, &str) -> bool) -> Opti
                 {
                     at += 1;
                 }
-                if let Some(becomes) = altered_form(&json[start..at], is_unchanged) {
-                    let written = json[start..at].to_owned();
-                    return Some(LossyNumber { place: format_json_path(&steps), written, becomes });
+                if let Some(number) = alteration(&json[start..at], &steps, is_unchanged) {
+                    return Some(number);
                 }
             }
             _ => {}
@@ -273,21 +272,31 @@ fn find_altered_number(json: &str, is_unchanged: fn(&str, &str) -> bool) -> Opti
 fn end_of_string(json: &str, from: usize) -> usize {
     let backslashes =
         |end: usize| json[from..end].bytes().rev().take_while(|byte| *byte == b'\\').count();
-    let mut marks = json[from..].match_indices('"').map(|(at, _)| from + at);
-    marks.find(|end| backslashes(*end).is_multiple_of(2)).map_or(json.len(), |end| end + 1)
+    // A quote after an odd number of backslashes is escaped.
+    let mut quotes = json[from..].match_indices('"').map(|(at, _)| from + at);
+    quotes.find(|end| backslashes(*end).is_multiple_of(2)).map_or(json.len(), |end| end + 1)
 }
 
-/// Returns `Some` with the printed form if the number would be altered, or `Some(None)` if it is
-/// out of range. An invalid number gives `None`; the JSON parser rejects it.
-fn altered_form(written: &str, is_unchanged: fn(&str, &str) -> bool) -> Option<Option<String>> {
-    match serde_json::from_str::<Number>(written) {
+/// Returns how the number `written` at `path` would be altered, if at all. An invalid number gives
+/// `None`; the JSON parser rejects it.
+fn alteration(
+    written: &str,
+    path: &[JsonPathSegment],
+    is_unchanged: fn(&str, &str) -> bool,
+) -> Option<LossyNumber> {
+    let becomes = match serde_json::from_str::<Number>(written) {
         Ok(number) => {
             let printed = number.to_string();
-            (!is_unchanged(written, &printed)).then_some(Some(printed))
+            if is_unchanged(written, &printed) {
+                return None;
+            }
+            Some(printed)
         }
         // Parsing failed. If the text is still a valid JSON number, it is too large for 64 bits.
-        Err(_) => serde_json::from_str::<IgnoredAny>(written).is_ok().then_some(None),
-    }
+        Err(_) if serde_json::from_str::<IgnoredAny>(written).is_ok() => None,
+        Err(_) => return None,
+    };
+    Some(LossyNumber { place: format_json_path(path), written: written.to_owned(), becomes })
 }
 
 /// Formats a JSON path, such as `set.size` or `[2].fields.x`.
@@ -318,6 +327,7 @@ fn canonical_decimal(number: &str) -> (bool, String, i64) {
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let digits = format!("{whole}{fraction}");
     let significant = digits.trim_end_matches('0');
+    // These fallbacks and the clamp below keep the sum in `power` within `i64`.
     let zeros = i64::try_from(digits.len() - significant.len()).unwrap_or(i64::MAX / 4);
     let places = i64::try_from(fraction.len()).unwrap_or(i64::MAX / 4);
     let significant = significant.trim_start_matches('0');

@@ -203,7 +203,8 @@ impl Domain {
     /// # Errors
     /// The spec cannot be rendered.
     pub fn edited_derived_settings(&self, spec: &VmSpec) -> Result<Vec<&'static str>> {
-        let rendered = Self::parse(&domain_xml(spec, ""))?;
+        let seed_path = "";
+        let rendered = Self::parse(&domain_xml(spec, seed_path))?;
         let pairs = self.derived_settings.iter().zip(&rendered.derived_settings);
         let edited = pairs.filter(|(actual, expected)| actual != expected);
         Ok(edited.map(|((name, _), _)| *name).collect())
@@ -292,12 +293,18 @@ impl Domain {
         derived.platform.complete_from(&configured.platform);
 
         // With only port 0 in use, both kinds of SCSI controller have the same XML.
-        let mut ports = self.disks.iter().chain(self.cds.values()).filter_map(Drive::port);
+        let ports = self.disks.iter().chain(self.cds.values()).filter_map(Drive::port);
+        let mut scsi_ports = ports.filter(|place| place.bus == DiskBus::Scsi);
         let settings = &mut derived.platform.settings;
         let controller = configured.platform.settings.scsi_controller;
         let is_same_model =
             emulated_scsi_model(controller) == emulated_scsi_model(settings.scsi_controller);
-        if !ports.any(|place| place.bus == DiskBus::Scsi && (place.port > 0 || !is_same_model)) {
+        let xml_shows_controller = if is_same_model {
+            scsi_ports.any(|place| place.port > 0)
+        } else {
+            scsi_ports.next().is_some()
+        };
+        if !xml_shows_controller {
             settings.scsi_controller = controller;
         }
 
@@ -379,6 +386,7 @@ fn list_values(
 
 /// Returns the CD drives by index. A drive whose alias has none gets the lowest free one.
 fn index_cd_drives(mut drives: Vec<Drive>) -> BTreeMap<u8, Drive> {
+    // Drives with an index go first, so that no other drive takes it.
     drives.sort_by_key(|drive| drive.cd_index.is_none());
     let mut indexed = BTreeMap::new();
     for drive in drives {

@@ -133,7 +133,11 @@ impl ActiveNotices {
     ) -> Option<NoticeReport> {
         let was_active = self.0.contains_key(&topic);
         let report = self.set(topic, Some(state), now);
-        let Some(notice) = self.0.get_mut(&topic).filter(|_| was_active) else { return report };
+        if !was_active {
+            // `set` has counted the first occurrence.
+            return report;
+        }
+        let Some(notice) = self.0.get_mut(&topic) else { return report };
         notice.times += 1;
         if report.is_some() || !notice.reminder.is_due(now.mono) {
             return report;
@@ -160,7 +164,8 @@ impl ActiveNotices {
         self.0.iter().map(|(topic, notice)| (*topic, notice))
     }
 
-    /// Makes other nodes see the current message of a notice. Returns whether they saw another.
+    /// Makes [`Self::to_shared`] carry the current message of a notice. Returns whether that
+    /// differs from the message that was shared before.
     pub fn share_current(&mut self, topic: NoticeTopic) -> bool {
         let Some(notice) = self.0.get_mut(&topic) else { return false };
         let was_outdated = notice.reported_message != notice.message;

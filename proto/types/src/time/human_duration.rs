@@ -42,6 +42,7 @@ impl HumanDuration {
     /// `3y`.
     pub fn to_compact(self) -> String {
         let seconds = self.0.as_secs_f64();
+        // From 9.95, one decimal would print as `10.0s`.
         if seconds < 9.95 {
             return format!("{seconds:.1}s");
         }
@@ -54,11 +55,17 @@ impl HumanDuration {
     /// Formats the duration for the web UI, whose script updates it in the same format. `units`
     /// names the second, minute, hour and day, separated by spaces.
     pub fn to_localized(self, units: &str) -> String {
+        // Positions in `units`.
+        const SECONDS: usize = 0;
+        const MINUTES: usize = 1;
+        const HOURS: usize = 2;
+        const DAYS: usize = 3;
+
         match self.0.as_secs() {
-            s if s < MINUTE => part(units, s, 0),
-            s if s < HOUR => part(units, s / MINUTE, 1),
-            s if s < DAY => two_parts(units, s / HOUR, 2, s % HOUR / MINUTE),
-            s => two_parts(units, s / DAY, 3, s % DAY / HOUR),
+            s if s < MINUTE => part(units, s, SECONDS),
+            s if s < HOUR => part(units, s / MINUTE, MINUTES),
+            s if s < DAY => two_parts(units, s / HOUR, HOURS, s % HOUR / MINUTE),
+            s => two_parts(units, s / DAY, DAYS, s % DAY / HOUR),
         }
     }
 }
@@ -67,6 +74,7 @@ fn part(units: &str, count: u64, unit: usize) -> String {
     format!("{count}\u{a0}{}", units.split(' ').nth(unit).unwrap_or_default())
 }
 
+/// Formats `count` of the unit at position `unit`, then any `remainder` in the next smaller unit.
 fn two_parts(units: &str, count: u64, unit: usize, remainder: u64) -> String {
     match remainder {
         0 => part(units, count, unit),

@@ -9,6 +9,8 @@ pub type Mac = [u8; 6];
 /// The number of bytes that are read of a frame. It covers a DHCP message of the minimum size.
 pub const FRAME_BYTES_MAX: usize = 640;
 
+const SOURCE_MAC_OFFSET: usize = 6;
+const ETHERTYPE_OFFSET: usize = 12;
 const ETHERNET_HEADER_BYTES: usize = 14;
 const ETHERNET_FRAME_BYTES_MIN: usize = 60;
 const ETHERTYPE_IPV4: u16 = 0x0800;
@@ -45,11 +47,11 @@ pub(super) enum Evidence {
 /// Parses a frame that the card with this MAC address has sent. Frames of other senders, such as
 /// the containers behind a bridge in the guest, say nothing.
 pub(super) fn parse_frame(frame: &[u8], mac: Mac) -> Option<Evidence> {
-    if bytes_at(frame, 6)? != mac {
+    if bytes_at(frame, SOURCE_MAC_OFFSET)? != mac {
         return None;
     }
     let packet = frame.get(ETHERNET_HEADER_BYTES..)?;
-    match u16::from_be_bytes(bytes_at(frame, 12)?) {
+    match u16::from_be_bytes(bytes_at(frame, ETHERTYPE_OFFSET)?) {
         ETHERTYPE_ARP => parse_arp(packet, mac),
         ETHERTYPE_IPV4 => parse_dhcp(packet, mac),
         ETHERTYPE_IPV6 => parse_neighbour_discovery(packet),
@@ -62,7 +64,8 @@ fn bytes_at<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
 }
 
 fn parse_arp(packet: &[u8], mac: Mac) -> Option<Evidence> {
-    if bytes_at(packet, 0)? != ARP_HEADER || bytes_at(packet, 8)? != mac {
+    let sender_mac: Mac = bytes_at(packet, 8)?;
+    if !packet.starts_with(&ARP_HEADER) || sender_mac != mac {
         return None;
     }
     let sender = IpAddr::from(bytes_at::<4>(packet, 14)?);
@@ -76,12 +79,14 @@ fn parse_arp(packet: &[u8], mac: Mac) -> Option<Evidence> {
 }
 
 fn parse_neighbour_discovery(packet: &[u8]) -> Option<Evidence> {
-    if *packet.get(6)? != PROTOCOL_ICMPV6 {
+    let next_header = *packet.get(6)?;
+    if next_header != PROTOCOL_ICMPV6 {
         return None;
     }
     let source = IpAddr::from(bytes_at::<16>(packet, 8)?);
     let target = IpAddr::from(bytes_at::<16>(packet, 48)?);
-    match *packet.get(40)? {
+    let icmp_type = *packet.get(40)?;
+    match icmp_type {
         NEIGHBOUR_ADVERTISEMENT => Some(Evidence::Claim(target)),
         // This is duplicate address detection (RFC 4862).
         NEIGHBOUR_SOLICITATION if source.is_unspecified() => Some(Evidence::Candidate(target)),
@@ -92,12 +97,14 @@ fn parse_neighbour_discovery(packet: &[u8]) -> Option<Evidence> {
 
 /// Returns the address that a DHCP client requests or renews.
 fn parse_dhcp(packet: &[u8], mac: Mac) -> Option<Evidence> {
-    let datagram = packet.get(usize::from(packet.first()? & 0x0f) * 4..)?;
-    let port = u16::from_be_bytes(bytes_at(datagram, 2)?);
+    let ip_header_bytes = usize::from(packet.first()? & 0x0f) * 4;
+    let protocol = *packet.get(9)?;
+    let datagram = packet.get(ip_header_bytes..)?;
+    let destination_port = u16::from_be_bytes(bytes_at(datagram, 2)?);
     let message = datagram.get(8..)?;
+    let client_mac: Mac = bytes_at(message, 28)?;
     // A relay in the guest sends the requests of other clients.
-    if *packet.get(9)? != PROTOCOL_UDP || port != DHCP_SERVER_PORT || bytes_at(message, 28)? != mac
-    {
+    if protocol != PROTOCOL_UDP || destination_port != DHCP_SERVER_PORT || client_mac != mac {
         return None;
     }
     let renewed = IpAddr::from(bytes_at::<4>(message, 12)?);
@@ -152,7 +159,7 @@ impl Link {
         const HOP_LIMIT: u8 = 255;
         const SOURCE_MAC_OPTION: [u8; 2] = [1, 1];
 
-        // The source is the link-local address that follows from the host's MAC address.
+        // The source is the link-local address that follows from the host's MAC address (EUI-64).
         let [a, b, c, d, e, f] = self.host;
         let source = [0xfe, 0x80, 0, 0, 0, 0, 0, 0, a ^ 2, b, c, 0xff, 0xfe, d, e, f];
         // A guest that routes would forward a packet for an address that it no longer has, so the
@@ -213,7 +220,12 @@ pub fn socket_filter(mac: Mac) -> Vec<FilterInstruction> {
     /// `SKF_AD_OFF + SKF_AD_PKTTYPE`, and its value for a frame on its way into the guest.
     const PACKET_TYPE: u32 = 0xffff_f004;
     const PACKET_OUTGOING: u32 = 4;
-    /// The positions that jumps lead to.
+    /// Offsets in the frame. The port's offset assumes an IPv4 header without options.
+    const IPV6_NEXT_HEADER: u32 = 20;
+    const ICMPV6_TYPE: u32 = 54;
+    const IPV4_PROTOCOL: u32 = 23;
+    const UDP_DESTINATION_PORT: u32 = 36;
+    /// The indexes in `program` that jumps lead to. `NEXT` stands for the following instruction.
     const NEXT: u8 = 0;
     const IPV4: u8 = 14;
     const PASS: u8 = 19;
@@ -223,22 +235,22 @@ pub fn socket_filter(mac: Mac) -> Vec<FilterInstruction> {
     let mut program = vec![
         statement(LOAD_WORD, PACKET_TYPE),
         compare(PACKET_OUTGOING, DROP, NEXT),
-        statement(LOAD_WORD, 6),
+        statement(LOAD_WORD, SOURCE_MAC_OFFSET as u32),
         compare(u32::from_be_bytes([a, b, c, d]), NEXT, DROP),
-        statement(LOAD_HALF, 10),
+        statement(LOAD_HALF, SOURCE_MAC_OFFSET as u32 + 4),
         compare(u32::from_be_bytes([0, 0, e, f]), NEXT, DROP),
-        statement(LOAD_HALF, 12),
+        statement(LOAD_HALF, ETHERTYPE_OFFSET as u32),
         compare(ETHERTYPE_ARP.into(), PASS, NEXT),
         compare(ETHERTYPE_IPV6.into(), NEXT, IPV4),
-        statement(LOAD_BYTE, 20),
+        statement(LOAD_BYTE, IPV6_NEXT_HEADER),
         compare(PROTOCOL_ICMPV6.into(), NEXT, DROP),
-        statement(LOAD_BYTE, 54),
+        statement(LOAD_BYTE, ICMPV6_TYPE),
         compare(NEIGHBOUR_SOLICITATION.into(), PASS, NEXT),
         compare(NEIGHBOUR_ADVERTISEMENT.into(), PASS, DROP),
         compare(ETHERTYPE_IPV4.into(), NEXT, DROP),
-        statement(LOAD_BYTE, 23),
+        statement(LOAD_BYTE, IPV4_PROTOCOL),
         compare(PROTOCOL_UDP.into(), NEXT, DROP),
-        statement(LOAD_HALF, 36),
+        statement(LOAD_HALF, UDP_DESTINATION_PORT),
         compare(DHCP_SERVER_PORT.into(), PASS, DROP),
         statement(RETURN, FRAME_BYTES_MAX as u32),
         statement(RETURN, 0),

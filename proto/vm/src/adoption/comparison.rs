@@ -20,6 +20,7 @@ pub fn list_differences(old_xml: &str, new_xml: &str, spec: &VmSpec) -> Result<V
     let mut old_items = flatten(old_xml, spec)?;
     let new_items = flatten(new_xml, spec)?;
     if let Some(settings) = old_items.get_mut("currentMemory") {
+        // A value that equals the full memory size, in KiB, is no difference.
         settings.remove(&format!("currentMemory={}", spec.platform.memory.0 / 1024));
     }
     // Only KVM provides Hyper-V's enlightenments.
@@ -66,6 +67,7 @@ fn compare_item(name: &str, old: &BTreeSet<String>, new: &BTreeSet<String>) -> V
     differences
 }
 
+/// Returns the difference that has the effect of `rule`, and adds an empty one if there is none.
 fn entry_for<'d>(list: &'d mut Vec<Difference>, item: &str, rule: &Rule) -> &'d mut Difference {
     let position = list.iter().position(|known| known.effect == rule.effect).unwrap_or(list.len());
     if position == list.len() {

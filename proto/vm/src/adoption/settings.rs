@@ -138,6 +138,7 @@ fn collect(node: Node<'_, '_>, path: &str, settings: &mut BTreeSet<String>) {
 /// position, and a PCI controller's `<target>` from its index and address.
 fn is_derived(node: Node<'_, '_>, name: &str, value: &str) -> bool {
     if let Some(channel) = node.parent().filter(|parent| parent.has_tag_name("channel")) {
+        // `prev_siblings` includes the channel itself, so the position counts from 1.
         let position = channel.prev_siblings().filter(|node| node.has_tag_name("channel")).count();
         return name == "port" && value == position.to_string();
     }

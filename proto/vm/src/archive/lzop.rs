@@ -39,13 +39,15 @@ impl<R: Read> LzopDecoder<R> {
     /// It is invalid or incomplete.
     pub fn new(mut input: R) -> io::Result<Self> {
         let header = read_array::<FIXED_HEADER_BYTES>(&mut input)?;
-        let is_lzo1x = (1..=3).contains(&header[15]);
+        let method = header[15];
+        let is_lzo1x = (1..=3).contains(&method);
         let flags = big_endian(&header[17..21]);
         let is_supported = is_lzo1x && flags & UNSUPPORTED_FLAGS == 0;
         require(header.starts_with(MAGIC) && is_supported, ArchiveError::Header)?;
 
-        let name_and_checksum = usize::from(header[FIXED_HEADER_BYTES - 1]) + 4;
-        input.read_exact(&mut vec![0; name_and_checksum])?;
+        // Skip the file's name and the header's checksum.
+        let name_bytes = usize::from(header[FIXED_HEADER_BYTES - 1]);
+        input.read_exact(&mut vec![0; name_bytes + size_of::<u32>()])?;
         Ok(Self {
             input,
             flags,
@@ -71,6 +73,7 @@ impl<R: Read> LzopDecoder<R> {
         if stored_length == length {
             self.input.read_exact(&mut block)?;
         } else {
+            // These are only skipped. The checksums of the original data are verified below.
             self.read_checksum(COMPRESSED_ADLER)?;
             self.read_checksum(COMPRESSED_CRC)?;
             self.compressed.resize(stored_length, 0);

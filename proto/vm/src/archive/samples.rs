@@ -27,6 +27,7 @@ pub fn vma(config: &str, devices: &[(&str, &[u8])]) -> Vec<u8> {
         let numbered = (0_u32..).zip(data.chunks(CLUSTER_BYTES));
         clusters.extend(numbered.map(|(number, data)| (id, number, data)));
     }
+    // Move clusters 2, 99, 196 and so on to the front: `false` sorts first.
     clusters.sort_by_key(|(_, number, _)| number % 97 != 2);
 
     let mut archive = vma_header(config, devices);
@@ -74,6 +75,7 @@ fn vma_header(config: &str, devices: &[(&str, &[u8])]) -> Vec<u8> {
     header
 }
 
+/// Appends `text` to the blobs, and stores its offset among them in the field at byte `pointer`.
 fn add_blob(header: &mut Vec<u8>, pointer: usize, text: &str) {
     let offset = (header.len() - DEVICES.end) as u32;
     put(header, pointer, &offset.to_be_bytes());
@@ -98,14 +100,15 @@ pub fn repair_vma_checksums(archive: &mut [u8]) {
 pub fn vmdk(disk: &[u8]) -> Vec<u8> {
     let mut file = vec![0; 1024];
     put(&mut file, 0, b"KDMV\x03\0\0\0\x01\0\x03\0");
+    // Byte offsets in the header, and their values. Sizes and positions are in sectors.
     let fields = [
-        (12, disk.len() as u64 / 512),
-        (20, 128),
-        (28, 1),
-        (36, 1),
-        (44, 512),
-        (56, u64::MAX),
-        (64, 2),
+        (12, disk.len() as u64 / 512), // capacity
+        (20, 128),                     // grain size
+        (28, 1),                       // descriptor offset
+        (36, 1),                       // descriptor size
+        (44, 512),                     // entries per table
+        (56, u64::MAX),                // directory offset: at the end
+        (64, 2),                       // first grain
     ];
     for (offset, value) in fields {
         put(&mut file, offset, &value.to_le_bytes());
@@ -122,6 +125,7 @@ pub fn vmdk(disk: &[u8]) -> Vec<u8> {
         file.resize(file.len().next_multiple_of(512), 0);
     }
 
+    // Three sectors: the footer's marker, the footer (a copy of the header) and the end marker.
     let mut end = vec![0; 1536];
     put(&mut end, 0, b"\x01\0\0\0\0\0\0\0\0\0\0\0\x03");
     put(&mut end, 512, &file[..512]);

@@ -110,6 +110,7 @@ impl VmaHeader {
         }
 
         let mut devices: Vec<VmaDevice> = Vec::new();
+        // ID 0 stands for no device.
         for (id, entry) in (0..=u8::MAX).zip(bytes[DEVICES].chunks(DEVICE_ENTRY_BYTES)).skip(1) {
             let size = big_endian(&entry[8..16]);
             if size == 0 {
@@ -181,7 +182,8 @@ fn read_cluster(input: &mut dyn Read, mask: u16, buffer: &mut [u8]) -> io::Resul
     Ok(())
 }
 
-/// Contrary to the specification, the length of a blob is little-endian (`vma-reader.c`).
+/// Returns the blob at the big-endian `offset`, up to its first NUL. Contrary to the specification,
+/// the length of a blob is little-endian (`vma-reader.c`).
 fn read_blob<'a>(blobs: &'a [u8], offset: &[u8]) -> Option<&'a [u8]> {
     let (length, rest) = blobs.get(big_endian(offset) as usize..)?.split_at_checked(2)?;
     rest.get(..little_endian(length) as usize)?.split(|byte| *byte == 0).next()

@@ -18,6 +18,8 @@ use crate::backup::CLUSTER_BYTES;
 const SECTOR_BYTES: usize = 512;
 const GRAIN_SECTORS: u64 = (CLUSTER_BYTES / SECTOR_BYTES) as u64;
 const TABLE_ENTRIES: u64 = 512;
+/// The size of an entry in the directory or in a table.
+const ENTRY_BYTES: usize = 4;
 const COMPRESSED_FLAG: u64 = 1 << 16;
 /// The position of a directory that follows the data. A footer then repeats the header.
 const DIRECTORY_AT_END: u64 = u64::MAX;
@@ -34,6 +36,13 @@ const DESCRIPTOR_SIZE: Range<usize> = 36..44;
 const ENTRIES_PER_TABLE: Range<usize> = 44..48;
 const DIRECTORY_OFFSET: Range<usize> = 56..64;
 const OVERHEAD: Range<usize> = 64..72;
+
+// The fields of a marker.
+const MARKER_SECTORS: Range<usize> = 0..8;
+const MARKER_DATA_BYTES: Range<usize> = 8..12;
+const MARKER_TYPE: Range<usize> = 12..16;
+
+const HAS_ZLIB_HEADER: bool = true;
 
 // The types of the markers that precede no grain.
 const END_MARKER: u64 = 0;
@@ -115,13 +124,13 @@ impl<'a> VmdkReader<'a> {
         self.skip_to(self.first_grain)?;
 
         let mut decoded = ClusterSet::new(self.size());
-        let mut inflater = Decompress::new(true);
+        let mut inflater = Decompress::new(HAS_ZLIB_HEADER);
         let mut has_footer = false;
         while let Some(marker) = read_next::<SECTOR_BYTES>(self.input)? {
             self.position += 1;
             // This is the position of a grain in the disk, or the length of what follows another marker.
-            let sectors = little_endian(&marker[..8]);
-            let is_grain = little_endian(&marker[8..12]) > 0;
+            let sectors = little_endian(&marker[MARKER_SECTORS]);
+            let is_grain = little_endian(&marker[MARKER_DATA_BYTES]) > 0;
             if is_grain {
                 require(sectors.is_multiple_of(GRAIN_SECTORS), ArchiveError::Position)?;
                 let cluster = sectors / GRAIN_SECTORS;
@@ -129,7 +138,7 @@ impl<'a> VmdkReader<'a> {
                 self.read_grain(&marker, &mut inflater, sink.buffer(disk, cluster)?)?;
                 continue;
             }
-            let kind = little_endian(&marker[12..16]);
+            let kind = little_endian(&marker[MARKER_TYPE]);
             if kind == END_MARKER {
                 break;
             }
@@ -152,7 +161,7 @@ impl<'a> VmdkReader<'a> {
         inflater: &mut Decompress,
         buffer: &mut [u8],
     ) -> io::Result<()> {
-        let length = little_endian(&marker[8..12]) as usize;
+        let length = little_endian(&marker[MARKER_DATA_BYTES]) as usize;
         require(length <= 2 * CLUSTER_BYTES, ArchiveError::Header)?;
         let end = GRAIN_MARKER_BYTES + length;
         let mut stored = marker.to_vec();
@@ -160,7 +169,7 @@ impl<'a> VmdkReader<'a> {
         self.input.read_exact(&mut stored[SECTOR_BYTES..])?;
         self.position += (stored.len() / SECTOR_BYTES - 1) as u64;
 
-        inflater.reset(true);
+        inflater.reset(HAS_ZLIB_HEADER);
         let status =
             inflater.decompress(&stored[GRAIN_MARKER_BYTES..end], buffer, FlushDecompress::Finish);
         require(matches!(status, Ok(Status::StreamEnd)), ArchiveError::Compression)?;
@@ -190,18 +199,20 @@ impl<'a> VmdkReader<'a> {
 
     /// Calls `visit` with the position in the file and the number of each grain that has data.
     fn read_tables(&mut self, mut visit: impl FnMut(u32, u32) -> io::Result<()>) -> io::Result<()> {
-        const TABLE_BYTES: usize = 4 * TABLE_ENTRIES as usize;
+        const TABLE_BYTES: usize = ENTRY_BYTES * TABLE_ENTRIES as usize;
         let tables = self.capacity.div_ceil(GRAIN_SECTORS * TABLE_ENTRIES);
-        let directory =
-            self.read_sectors(self.directory, (4 * tables).div_ceil(SECTOR_BYTES as u64))?;
-        for (index, table_at) in (0..tables).zip(directory.chunks(4).map(little_endian)) {
+        let directory = self.read_sectors(
+            self.directory,
+            (ENTRY_BYTES as u64 * tables).div_ceil(SECTOR_BYTES as u64),
+        )?;
+        for (index, table_at) in (0..tables).zip(directory.chunks(ENTRY_BYTES).map(little_endian)) {
             if table_at == 0 {
                 continue;
             }
             self.skip_to(table_at)?;
             let table = read_array::<TABLE_BYTES>(self.input)?;
             self.position += (TABLE_BYTES / SECTOR_BYTES) as u64;
-            let sectors = table.chunks(4).map(little_endian);
+            let sectors = table.chunks(ENTRY_BYTES).map(little_endian);
             for (cluster, sector) in (index * TABLE_ENTRIES..).zip(sectors) {
                 // 0 is a missing grain, and 1 a grain of zeros.
                 if sector > 1 {

@@ -97,17 +97,19 @@ impl Qcow2Builder {
         while !data.is_empty() {
             let free_entries = TABLE_ENTRIES as usize - l2_index(offset);
             let (part, rest) = data.split_at(data.len().min(free_entries * CLUSTER_BYTES));
-            let table = &mut self.l1[l1_index(offset)];
-            if *table == 0 {
-                *table = self.file_length | COPIED;
+            let l1_entry = &mut self.l1[l1_index(offset)];
+            if *l1_entry == 0 {
+                // Allocate a cluster for the L2 table.
+                *l1_entry = self.file_length | COPIED;
                 self.file_length += CLUSTER;
             }
 
             let end = self.file_length + part.len() as u64;
             let clusters = (self.file_length..end).step_by(CLUSTER_BYTES);
             let entries: Vec<u8> = clusters.flat_map(|at| (at | COPIED).to_be_bytes()).collect();
+            let l2_table_at = *l1_entry & !COPIED;
             write_at(self.file_length, part)?;
-            write_at((*table & !COPIED) + 8 * l2_index(offset) as u64, &entries)?;
+            write_at(l2_table_at + 8 * l2_index(offset) as u64, &entries)?;
             self.file_length = end;
             offset += part.len() as u64;
             data = rest;

@@ -47,11 +47,11 @@ impl PullBackup<'_> {
         let disks = self.disks.iter().map(|(disk, open)| {
             let scratch_path = format!("{}/{}.qcow2", self.scratch_dir, disk.name());
             let is_incremental = self.since.is_some() && !self.transient.contains(&disk.index);
-            let is_exception = self.since.is_some() && !is_incremental;
+            let is_full_in_incremental_job = self.since.is_some() && !is_incremental;
             element("disk")
                 .set("name", &open.target)
                 .set("backup", "yes")
-                .set_some("backupmode", is_exception.then_some("full"))
+                .set_some("backupmode", is_full_in_incremental_job.then_some("full"))
                 .set("type", "file")
                 .set("exportname", disk.name())
                 .set_some("exportbitmap", is_incremental.then_some(Self::BITMAP))

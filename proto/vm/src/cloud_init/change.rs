@@ -125,6 +125,7 @@ impl CloudInit {
         let changes_password = clears_password || self.password_hash != old.password_hash;
         let changes_ssh_password = self.accepts_ssh_password() != old.accepts_ssh_password();
 
+        // For each setting, the history has the revision that last changed it, or 0.
         let history = &mut self.history;
         history.revision = revision;
         if self.hostname != old.hostname || options.hostname.is_some() {
@@ -153,7 +154,8 @@ impl CloudInit {
     /// Returns the warnings about what the change from `old` does in the guest.
     pub(crate) fn change_warnings(&self, old: &Self) -> Vec<String> {
         let mut warnings = Vec::new();
-        if self.history.user_data == self.history.revision {
+        let has_new_user_data = self.history.user_data == self.history.revision;
+        if has_new_user_data {
             warnings.push(
                 "cloud-init runs all of the new user-data as at a first boot, so it can overwrite \
                  the files and disks that it names"

@@ -33,6 +33,7 @@ impl CloudInit {
     /// Runs only the modules that let a disk grow, and those whose settings were changed.
     fn config_for_existing_guest(&self) -> Value {
         let history = &self.history;
+        // Each number is the revision that last changed that setting, or 0 if none has.
         let changes_login = history.ssh_keys > 0 || history.password > 0;
         let mut config = if changes_login { self.login_config() } else { json!({}) };
 
@@ -99,9 +100,9 @@ impl CloudInit {
     fn nuageinit_script(&self) -> Option<String> {
         let mut commands = Vec::new();
         if self.has_login() {
-            let is_our_user = self.user.as_deref().is_none_or(|user| user == NUAGEINIT_USER);
+            let is_nuageinit_user = self.user.as_deref().is_none_or(|user| user == NUAGEINIT_USER);
             let hash = match &self.password_hash {
-                Some(hash) if is_our_user => hash.as_str(),
+                Some(hash) if is_nuageinit_user => hash.as_str(),
                 _ => NO_PASSWORD,
             };
             commands.push(format!(

@@ -17,14 +17,14 @@ impl CloudInit {
         let nets = self.nets();
         check_gateways(given, &nets)?;
 
+        let has_host_prefix = nets.iter().any(|net| net.prefix_len() == net.max_prefix_len());
+        let keeps_old_subnet = nets.iter().any(|net| old.is_in_subnets(&net.addr()));
         let mut gateways = given.to_vec();
         for gateway in &old.gateways {
             let is_replaced = given.iter().any(|other| other.is_ipv4() == gateway.is_ipv4());
             // A gateway outside the subnets, as with a hoster's /32, is reached on the link.
-            let stays_on_link = !old.is_in_subnets(gateway)
-                && nets.iter().any(|net| {
-                    net.prefix_len() == net.max_prefix_len() || old.is_in_subnets(&net.addr())
-                });
+            let stays_on_link =
+                !old.is_in_subnets(gateway) && (has_host_prefix || keeps_old_subnet);
             let is_reachable = self.is_in_subnets(gateway) || stays_on_link;
             if !is_replaced && is_reachable && serves_an_address(gateway, &nets) {
                 gateways.push(*gateway);
@@ -68,7 +68,7 @@ impl CloudInit {
     }
 
     /// Returns the network configuration. All cards use DHCP, except that the first card gets the
-    /// fixed addresses, if there are any.
+    /// fixed addresses, if there are any. `macs` has the index and MAC address of each card.
     pub(super) fn network_config(&self, macs: &[(u8, &str)]) -> Value {
         let Some((first_index, _)) = macs.first() else {
             return json!({"config": "disabled"});

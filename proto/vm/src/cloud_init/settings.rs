@@ -88,6 +88,7 @@ impl CloudInit {
             source.history.of_clone(&source.authorized_keys(), &settings.authorized_keys());
         let history = &mut settings.history;
         if is_clone && replaces_login {
+            // An empty name stands for the image's default user.
             history.source_user = Some(source.user.unwrap_or_default());
             history.is_password_cleared =
                 settings.password_hash.is_none() && source.password_hash.is_some();
@@ -148,7 +149,7 @@ impl CloudInit {
         self.history.source_user.is_some()
     }
 
-    /// Sets the password, if `hash` has the form of crypt(3).
+    /// Sets the password, if `hash` has the form of crypt(3). Otherwise returns `None`.
     pub(crate) fn set_password_hash(&mut self, hash: &str) -> Option<()> {
         const HASH_BYTES_MAX: usize = 256;
         let is_hash = hash.starts_with('$')

@@ -96,6 +96,7 @@ fn collect_scalars(text: &str, scalars: &mut Vec<String>) {
         for piece in line.split("{%").flat_map(|piece| piece.split("%}")) {
             parse_scalars(piece, scalars);
         }
+        // A Jinja statement can have keys in its string literals.
         if line.contains("{%") {
             scalars.extend(line.split(['\'', '"']).map(str::to_owned));
         }

@@ -12,6 +12,10 @@ use super::tar::{ACL_ACCESS, ACL_DEFAULT, CAPABILITY, Entry};
 const ACL_USER: u16 = 0x02;
 const ACL_GROUP: u16 = 0x08;
 
+/// An ACL is a version, and then entries of a tag (2 bytes), permissions (2) and an ID (4).
+const ACL_VERSION_BYTES: usize = 4;
+const ACL_ENTRY_BYTES: usize = 8;
+
 /// The number of IDs that a container with its own range has.
 const OWN_ID_COUNT: u32 = 65536;
 
@@ -68,7 +72,8 @@ impl IdMap {
         unshift(self.users(), uid).max(unshift(self.groups(), gid)) >= OWN_ID_COUNT
     }
 
-    /// Returns whether an ACL on the storage names such an ID.
+    /// Returns whether an ACL on the storage names an ID beyond a container's own range. It
+    /// leaves `acl` unchanged.
     pub fn has_high_id(&self, acl: &mut [u8]) -> bool {
         let mut is_found = false;
         self.map_acl(acl, |ranges, id| {
@@ -88,18 +93,19 @@ impl IdMap {
 
     /// Returns whether an ACL names several users, or several groups.
     pub fn has_several_ids(acl: &[u8]) -> bool {
-        let (entries, _) = acl.get(4..).unwrap_or_default().as_chunks::<8>();
+        let (entries, _) =
+            acl.get(ACL_VERSION_BYTES..).unwrap_or_default().as_chunks::<ACL_ENTRY_BYTES>();
         [ACL_USER, ACL_GROUP]
             .iter()
             .any(|tag| entries.iter().filter(|entry| entry[..2] == tag.to_le_bytes()).count() > 1)
     }
 
-    /// Replaces each ID in an ACL with the result of `map`, which gets the ranges for its kind. An
-    /// ACL is a version of 4 bytes, and then entries of a tag, permissions and an ID.
+    /// Replaces each ID in an ACL with the result of `map`, which gets the ranges for its kind.
     fn map_acl(&self, acl: &mut [u8], mut map: impl FnMut(&[&Range], u32) -> u32) {
         let users = Vec::from_iter(self.users());
         let groups = Vec::from_iter(self.groups());
-        for entry in acl.get_mut(4..).unwrap_or_default().as_chunks_mut::<8>().0 {
+        let body = acl.get_mut(ACL_VERSION_BYTES..).unwrap_or_default();
+        for entry in body.as_chunks_mut::<ACL_ENTRY_BYTES>().0 {
             let id = u32::from_le_bytes([entry[4], entry[5], entry[6], entry[7]]);
             let id = match u16::from_le_bytes([entry[0], entry[1]]) {
                 ACL_USER => map(&users, id),
@@ -110,6 +116,8 @@ impl IdMap {
         }
     }
 
+    /// Unshifts the root ID of a version 3 capability. If that is the container's root, the
+    /// capability becomes version 2, which has no ID.
     fn unshift_capability(&self, value: &mut Vec<u8>) {
         let root = u32::from_le_bytes([value[20], value[21], value[22], value[23]]);
         let root = unshift(self.users(), root);

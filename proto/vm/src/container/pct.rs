@@ -285,7 +285,9 @@ impl Translation<'_> {
         let servers = self.take("nameserver").unwrap_or_default();
         self.settings.dns = servers.split([' ', ',', ';']).flat_map(str::parse).collect();
         let spec = &mut self.draft.spec;
-        match spec.settings.changed(&spec.name, &self.settings, &[], 0) {
+        // The salt is only for a password, and none is set here.
+        let unused_salt = 0;
+        match spec.settings.changed(&spec.name, &self.settings, &[], unused_salt) {
             Ok(settings) => spec.settings = settings,
             Err(why) => self.draft.warnings.push(format!(
                 "the container keeps its addresses, but peerage cannot show them: {why}"

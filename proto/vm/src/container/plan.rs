@@ -72,6 +72,7 @@ pub(super) struct Draft<'h> {
 /// # Errors
 /// An option is invalid, is only for VMs, or is not allowed on the host.
 pub fn plan_create(host: &dyn ContainerHost, name: &VmName, options: &VmOptions) -> Result<Plan> {
+    // Each step takes its options out of `rest`. Whatever remains is only for VMs, and is refused.
     let mut rest = options.clone();
     rest.start = false;
     let Some(image) = rest.image.take() else {
@@ -123,6 +124,7 @@ pub fn plan_create(host: &dyn ContainerHost, name: &VmName, options: &VmOptions)
 
 /// Takes the settings that a container has out of `options`.
 pub(super) fn take_settings(options: &mut CloudInitOptions) -> CloudInitOptions {
+    // A container's login is always root's. Any other user stays in `options`, to be refused.
     options.user.take_if(|user| user == "root");
     CloudInitOptions {
         hostname: options.hostname.take(),

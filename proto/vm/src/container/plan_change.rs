@@ -23,6 +23,7 @@ pub fn plan_change(
     current: &ContainerSpec,
     changes: &VmChanges,
 ) -> Result<Plan> {
+    // `force` only discards changes made with virsh, so it is ignored here and not refused.
     let mut rest = VmChanges { force: false, ..changes.clone() };
     let mut draft = Draft::of(host, current.clone());
     change_options(&mut draft, &mut rest)?;

@@ -90,6 +90,7 @@ pub fn plan_restore(
     if current.is_none()
         && let Some(original) = host.container(&saved.id)?
     {
+        // The container that was backed up is still on this host, beside the new one.
         draft.spec.settings = saved.settings.with_login_of(&original.settings);
         draft.make_mounts_read_only();
     }
@@ -187,7 +188,7 @@ impl<'h> Draft<'h> {
         Ok(())
     }
 
-    /// Adds the cards of `source`, on their networks or on `network`.
+    /// Adds the cards of `source`, on their networks, or else on `network` without their VLAN tags.
     pub(super) fn inherit_cards(
         &mut self,
         source: &ContainerSpec,

@@ -37,10 +37,13 @@ struct Entry<'t> {
 }
 
 impl Entry<'_> {
+    /// Returns whether `key` is present with a value other than 0.
     fn is_set(&self, key: &str) -> bool {
         self.values.get(key).is_some_and(|value| *value != "0")
     }
 
+    /// Returns whether the line ends with `ADD` or `REM`, whichever is given. These mark a lockspace
+    /// or a lease that the daemon is still adding or removing.
     fn is_in_list(&self, list: &str) -> bool {
         self.words.last() == Some(&list)
     }

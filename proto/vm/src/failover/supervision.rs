@@ -227,6 +227,7 @@ impl VmView {
             None if self.owner.is_suspected => Duration::ZERO,
             None => self.timeouts.overdue_after(),
         };
+        // Ranks count from 0, so this is 0 for the first `FIRST_RANKS` hosts, and then 1, 2 and so on.
         let late_ranks = (rank + 1).saturating_sub(FIRST_RANKS);
         self.owner.silent_for >= first_wait + LATE_RANK_DELAY * late_ranks
     }

@@ -92,6 +92,7 @@ impl Disk {
         self.bus.has_ports().then(|| DrivePort { bus: self.bus.clone(), port })
     }
 
+    /// Stores the port, unless it is the default for this disk.
     pub(crate) fn set_port(&mut self, port: Option<u8>) {
         self.settings.port = port.filter(|port| *port != self.default_port());
     }
@@ -107,6 +108,7 @@ impl Disk {
 
     /// Sets the cache mode, unless it is the one that the disk has by default.
     pub(crate) fn set_cache(&mut self, mode: CacheMode) {
+        // This is cleared first, so that `cache()` returns the default.
         self.settings.cache = None;
         if mode != CacheMode::None && mode != self.cache() {
             self.settings.cache = Some(mode);
@@ -247,12 +249,15 @@ fn parse_mirror(node: Node<'_, '_>) -> Mirror {
 }
 
 fn parse_base(node: Node<'_, '_>) -> Option<(String, ImageFormat)> {
+    if !node.has_tag_name("backingStore") {
+        return None;
+    }
     let format = match value(node, "format@type")? {
         "qcow2" => ImageFormat::Qcow2,
         "raw" => ImageFormat::Raw,
         _ => return None,
     };
-    Some((source(node).filter(|_| node.has_tag_name("backingStore"))?, format))
+    Some((source(node)?, format))
 }
 
 fn parse_drive_address(node: Node<'_, '_>) -> Option<DriveAddress> {

@@ -44,9 +44,12 @@ impl Nic {
         self.tag = *tag;
         if let Some(model) = *model {
             self.model = model.into();
-            self.queues = self.queues.filter(|_| self.model == NicModel::Virtio);
+            if self.model != NicModel::Virtio {
+                self.queues = None;
+            }
         }
         if let Some(queues) = *queues {
+            // A single queue is the default, which is stored as `None`.
             self.queues = (queues != 1).then_some(queues);
         }
         if let Some(address) = address {

@@ -42,8 +42,8 @@ struct PlacedDevice {
 
 impl VmSpec {
     /// Returns the address at this position in [`SLOTS`], or the next free one, preferably on a bus
-    /// that allows hot-plugging. A VM that was defined outside peerage can have its devices in any
-    /// slot.
+    /// that allows hot-plugging. It skips the `reserved` addresses. A VM that was defined outside
+    /// peerage can have its devices in any slot.
     pub(crate) fn unused_pci_address(
         &self,
         position: u8,
@@ -114,7 +114,8 @@ impl VmSpec {
             // Without an address, the seed would be on the root bus, ahead of the disks of a bridge.
             let needs_address = device == BuiltInDevice::CloudInit
                 && self.disks.iter().any(|disk| disk.address.is_some_and(|[bus, ..]| bus != 0));
-            if is_placed || (existing.contains(&device) && !needs_address) {
+            let stays_unplaced = existing.contains(&device) && !needs_address;
+            if is_placed || stays_unplaced {
                 continue;
             }
             let preferred = self.preferred_slot(device).into_iter();
@@ -253,7 +254,8 @@ impl VmSpec {
             }
         } else {
             // Without a list, libvirt adds root ports to q35, and bridges to i440fx.
-            controllers.is_empty() && (slot == 0) == self.platform.is_q35()
+            let fits_added_controller = if self.platform.is_q35() { slot == 0 } else { slot != 0 };
+            controllers.is_empty() && fits_added_controller
         };
         if !is_valid {
             fail_at!(

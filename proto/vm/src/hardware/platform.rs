@@ -79,6 +79,7 @@ impl Platform {
         let vcpu_multiple =
             requested.sockets.unwrap_or(1).saturating_mul(requested.threads.unwrap_or(1));
         let default_cores = preset.cores.min(limits.cores).next_multiple_of(vcpu_multiple.max(1));
+        // Defaults go through `change` too, so that they are checked like requested values.
         let changes = VmChanges {
             memory: Some(options.memory.unwrap_or(platform.memory)),
             cores: Some(options.cores.unwrap_or(default_cores)),
@@ -314,8 +315,10 @@ impl Platform {
         // Proxmox VE appends its own patch level, as in `pc-q35-9.2+pve1`.
         let (name, _patch_level) = name.split_once("+pve").unwrap_or((name, ""));
         let machine = match name {
-            "q35" => capabilities.newest_machine(true),
-            "i440fx" | "pc" => capabilities.newest_machine(false),
+            "q35" | "i440fx" | "pc" => {
+                let is_q35 = name == "q35";
+                capabilities.newest_machine(is_q35)
+            }
             _ => capabilities.versioned_machines().find(|machine| *machine == name),
         };
         let Some(machine) = machine else {

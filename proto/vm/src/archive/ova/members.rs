@@ -20,6 +20,7 @@ const NAME_CHARS_MAX: usize = 512;
 
 #[derive(Default)]
 pub(super) struct Digests {
+    /// The expected digest of each member, by name. `None` until a manifest has been read.
     pub(super) manifest: Option<BTreeMap<String, Vec<u8>>>,
     pub(super) computed: Vec<(String, Vec<Digest>)>,
 }
@@ -52,6 +53,7 @@ pub(super) fn has_extension(name: &str, extension: &str) -> bool {
 /// A reader of the current member, which hashes all members and takes the manifest.
 pub(super) struct Members<'a, R: Read> {
     entries: Entries<'a, R>,
+    /// How many more bytes the reader below `entries` may read.
     budget: &'a Cell<u64>,
     digests: &'a mut Digests,
     pub(super) current: Option<Member<'a, R>>,
@@ -96,6 +98,7 @@ impl<'a, R: Read> Members<'a, R> {
                 Some(manifest) => {
                     manifest.get(&name).is_some_and(|digest| digest.len() == algorithm.output_len())
                 }
+                // The algorithm is still unknown. Only small members also get SHA-512.
                 None => **algorithm != SHA512 || entry.size() <= DESCRIPTOR_BYTES_MAX,
             });
             let hashes = algorithms.into_iter().map(Context::new).collect();

@@ -33,8 +33,8 @@ pub struct Ova {
 }
 
 impl Ova {
-    /// Reads up to the end of the descriptor, where the rest of the archive is an archive itself.
-    /// Returns `None` if a disk comes first.
+    /// Reads up to the end of the descriptor and its padding, so that the rest of `input` is a tar
+    /// archive itself. Returns `None` if a disk comes first.
     ///
     /// # Errors
     /// The archive is damaged or incomplete.
@@ -82,7 +82,7 @@ impl Ova {
             read_disk(Chunks { members: &mut members, name: &name, next: Some(1) }, disk, sink)?;
         }
         drop(members);
-        // A compression has its checksum at its end.
+        // If the archive is compressed, reading to its end verifies the checksum.
         io::copy(input, &mut io::sink()).map(drop)
     }
 

@@ -57,7 +57,7 @@ fn without_host_name(line: &str, short_name: &str) -> Option<String> {
     let words = Vec::from_iter(line.split('#').next().unwrap_or_default().split_whitespace());
     let Some((address, names)) = words.split_first() else { return Some(line.to_owned()) };
     if !names.contains(&short_name) || names.contains(&"localhost") {
-        // An image has a placeholder there.
+        // Such a line stays, unless it is for `OWN_ADDRESS`, where an image has a placeholder.
         return (*address != OWN_ADDRESS).then(|| line.to_owned());
     }
     let mut other_names = names.to_vec();
@@ -151,12 +151,16 @@ fn remove_configured_keys(files: &mut dyn GuestFiles) -> Result<()> {
 /// Writes an unencrypted Ed25519 key in the format of OpenSSH's PROTOCOL.key.
 fn write_host_key(files: &mut dyn GuestFiles, seed: &[u8], key: &[u8]) -> Result<()> {
     const LINE_CHARS: usize = 70;
+    const BLOCK_BYTES: usize = 8;
     let public = ssh_strings(&[ALGORITHM, key]);
 
     // Two equal check numbers, the key without a comment, and padding that counts up.
     let mut private = vec![0; 8];
     private.extend(ssh_strings(&[ALGORITHM, key, &[seed, key].concat(), b""]));
-    private.extend((1..).take(private.len().wrapping_neg() % 8));
+    let padding_bytes = private.len().next_multiple_of(BLOCK_BYTES) - private.len();
+    private.extend((1..).take(padding_bytes));
+
+    // The magic, no cipher, no KDF and no KDF options, the number of keys, and the key.
     let mut file = b"openssh-key-v1\0".to_vec();
     file.extend(ssh_strings(&[b"none", b"none", b""]));
     file.extend(1_u32.to_be_bytes());

@@ -21,7 +21,8 @@ pub(super) fn is_in_use(files: &dyn GuestFiles) -> Result<bool> {
     Ok(lines.any(|line| word_after("iface", line).is_some_and(|name| name != "lo")))
 }
 
-/// Replaces the stanzas of one card, and keeps all others.
+/// Replaces the stanzas of one card, and keeps all others. `position` is the card's place among
+/// the container's cards, from 0.
 pub(super) fn write(
     files: &mut dyn GuestFiles,
     interface: &Interface,
@@ -52,7 +53,7 @@ pub(super) fn write(
     lines.write(files, FILE, PUBLIC)
 }
 
-/// Returns the stanzas of a card, each with its address.
+/// Returns the stanzas of a card, each with its address, or with `None` for DHCP.
 fn render(interface: &Interface) -> Vec<(Option<IpNet>, Lines)> {
     let name = &interface.name;
     if interface.addresses.is_empty() {
@@ -202,16 +203,19 @@ fn renumber(mut stanzas: Vec<(Stanza, &mut Lines)>, change: &Renumbering<'_>) {
 
     for (index, (stanza, section)) in stanzas.iter_mut().enumerate() {
         let is_fallback = fallback == Some(index);
-        if keeps_addresses || !(is_fallback || has_old_settings(stanza, change)) {
+        let is_target = is_fallback || has_old_settings(stanza, change);
+        if keeps_addresses || !is_target {
             section.filter_map(|line| renumber_option(line, change));
             continue;
         }
 
         let successor = stanza.address.and_then(|address| change.successor(address));
-        let position = new_stanzas.iter().position(|(address, _)| match address {
+        let has_old_address = stanza.address.is_some() && !is_fallback;
+        let position = new_stanzas.iter().position(|(new_address, _)| match new_address {
             _ if stanza.is_alias => false,
-            Some(net) if stanza.address.is_some() && !is_fallback => successor == Some(*net),
+            Some(net) if has_old_address => successor == Some(*net),
             Some(net) => family(net.addr()) == stanza.family,
+            // The new stanza is for DHCP.
             None => stanza.family == "inet",
         });
         let replacement = position.map(|position| new_stanzas.remove(position));

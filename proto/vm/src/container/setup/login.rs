@@ -14,6 +14,7 @@ const NO_PASSWORD: &str = "*";
 
 const SSH_SERVERS: [&str; 3] = ["/usr/sbin/sshd", "/usr/bin/sshd", "/usr/sbin/dropbear"];
 
+/// Writes the keys and the password that changed since `old`, or both if `old` is `None`.
 pub(super) fn apply(
     files: &mut dyn GuestFiles,
     old: Option<&CloudInit>,
@@ -66,6 +67,7 @@ fn set_password(files: &mut dyn GuestFiles, hash: &str) -> Result<bool> {
     };
     let text = String::from_utf8_lossy(line).into_owned();
     let mut fields: Vec<&str> = text.split(':').collect();
+    // These are the fields of shadow(5): the name, the hash, and the date of the last change.
     fields[1] = hash;
     // The date 0 would demand a new password at the next login.
     if fields.get(2) == Some(&"0") {

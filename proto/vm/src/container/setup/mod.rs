@@ -104,7 +104,8 @@ pub fn set_up_imported(files: &mut dyn GuestFiles) -> Result<()> {
     init::adapt(files)
 }
 
-/// Writes the settings of `spec` that differ from those of `old`. Returns warnings for the user.
+/// Writes the settings of `spec` that differ from those of `old`, or all if that is `None`. Returns
+/// warnings for the user.
 ///
 /// # Errors
 /// A file cannot be written.

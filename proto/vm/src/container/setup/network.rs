@@ -12,6 +12,7 @@ use super::{GuestFiles, ifupdown, networkd, resolver};
 use crate::Result;
 use crate::container::spec::ContainerSpec;
 
+/// Writes what differs from `old`, which is `None` for a container that is new from an image.
 pub(super) fn apply(
     files: &mut dyn GuestFiles,
     old: Option<&ContainerSpec>,
@@ -54,8 +55,9 @@ pub(super) fn apply(
 
     let Some(first) = new_cards.first() else { return Ok(()) };
     match old_cards.first() {
-        Some(old) if old.dns == first.dns => Ok(()),
-        Some(old) => resolver::change(files, manager, &old.dns, &first.dns, warnings),
+        Some(old_first) if old_first.dns == first.dns => Ok(()),
+        Some(old_first) => resolver::change(files, manager, &old_first.dns, &first.dns, warnings),
+        // An existing container gets its first card.
         None if old.is_some() => resolver::change(files, manager, &[], &first.dns, warnings),
         None => resolver::set_up(files, manager, &first.dns, warnings),
     }
@@ -78,6 +80,7 @@ pub(super) fn drop_other_addresses(
             continue;
         }
 
+        // Treat them as old addresses without a successor, so that the edit removes them.
         let mut old = new.clone();
         for address in foreign_addresses {
             warnings.push(format!("{} does not get the address {address} of its source", new.name));
@@ -112,9 +115,14 @@ fn edit(
 fn find_manager(files: &dyn GuestFiles) -> Result<Option<Manager>> {
     let has_ifupdown = ["/sbin/ifup", "/usr/sbin/ifup"].iter().any(|path| files.exists(path));
     let has_networkd = networkd::is_installed(files);
-    let prefers_networkd = has_networkd && networkd::is_in_use(files)?;
+    let uses_networkd = has_networkd && networkd::is_in_use(files)?;
+    let uses_ifupdown = has_ifupdown && ifupdown::is_in_use(files)?;
 
-    Ok(if has_ifupdown && (ifupdown::is_in_use(files)? || !prefers_networkd) {
+    Ok(if uses_ifupdown {
+        Some(Manager::Ifupdown)
+    } else if uses_networkd {
+        Some(Manager::Networkd)
+    } else if has_ifupdown {
         Some(Manager::Ifupdown)
     } else if has_networkd {
         Some(Manager::Networkd)

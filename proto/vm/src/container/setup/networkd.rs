@@ -59,7 +59,7 @@ pub(super) fn remove(files: &mut dyn GuestFiles, name: &str) -> Result<()> {
     files.remove(&card_file(name))
 }
 
-/// Writes the file of a new card.
+/// Writes the file of a new card. `position` is its place among the container's cards, from 0.
 pub(super) fn write(
     files: &mut dyn GuestFiles,
     interface: &Interface,
@@ -176,18 +176,20 @@ fn renumber(mut section: Lines, change: &Renumbering<'_>) -> Lines {
     let mut has_lost_item = false;
     section.filter_map(|line| {
         let Some((key, value)) = setting(line) else { return Some(line.to_owned()) };
+        // `None` drops the line.
         let edited = match (key, parse_address(value)) {
             ("Address", Some(address)) if change.had(address) => change
                 .successor(address)
                 .map(|successor| line.replace(value, &successor.to_string())),
-            // A gateway outside the subnet needs a section of its own.
+            // A gateway outside the subnet needs a section of its own. So the line is edited only in
+            // a `[Route]`. Otherwise it is dropped, and `add_missing` adds any new route.
             ("Gateway", Some(gateway))
                 if replaces_route
                     && change.replaces_gateway(gateway)
                     && !new.gateways.contains(&gateway) =>
             {
-                let edited = change.apply_to(line);
-                (is_route && edited != line).then_some(edited)
+                let renumbered = change.apply_to(line);
+                (is_route && renumbered != line).then_some(renumbered)
             }
             ("DNS", _) if old.dns != new.dns => {
                 let servers = Vec::from_iter(change.other_servers(value));

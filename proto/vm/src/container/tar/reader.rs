@@ -18,6 +18,7 @@ use crate::archive_error::{ArchiveError, require};
 /// Maximum size of the extended headers of one entry, in bytes.
 const EXTENSION_BYTES_MAX: u64 = 1 << 20;
 const UNKNOWN_NAMES_MAX: usize = 16;
+const CHECKSUM_FIELD: std::ops::Range<usize> = 148..156;
 
 /// The records of a pax header, by their keywords.
 type Records = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -81,6 +82,7 @@ impl<R: Read> TarReader<R> {
     }
 
     fn next_header(&mut self) -> io::Result<Option<Header>> {
+        // Skip the unread data of the last entry, and then its padding.
         io::copy(self, &mut io::sink())?;
         let mut block = [0; BLOCK_BYTES];
         self.input.read_exact(&mut block[..self.padding_bytes as usize])?;
@@ -92,7 +94,7 @@ impl<R: Read> TarReader<R> {
         }
         let header = Header::from_byte_slice(&block).clone();
         // The field of the checksum counts as spaces.
-        block[148..156].fill(b' ');
+        block[CHECKSUM_FIELD].fill(b' ');
         let sum: u32 = block.iter().map(|byte| u32::from(*byte)).sum();
         require(header.cksum().ok() == Some(sum), ArchiveError::Checksum)?;
         Ok(Some(header))
@@ -108,6 +110,7 @@ impl<R: Read> TarReader<R> {
         let path = path.unwrap_or_else(|| header.path_bytes().into_owned());
         let target = record(records, "linkpath");
         let target = target.unwrap_or_else(|| header.link_name_bytes().unwrap_or_default().into());
+        // overlayfs marks a deleted file with a character device 0:0.
         let is_whiteout = [header.device_major(), header.device_minor()]
             .iter()
             .all(|number| matches!(number, Ok(Some(0))));
@@ -196,6 +199,7 @@ impl<R: Read> TarReader<R> {
                 numbers.push(parse_number(&digits)?);
                 digits.clear();
                 let extent_count = numbers[0];
+                // The `+ 1` allows for an empty last extent, which marks a final hole.
                 require(extent_count <= EXTENTS_MAX as u64 + 1, ArchiveError::TooLarge)?;
                 if numbers.len() as u64 == 1 + 2 * extent_count {
                     return Ok(numbers.split_off(1));
@@ -299,7 +303,7 @@ fn parse_number(digits: &[u8]) -> io::Result<u64> {
     Ok(number.ok_or(ArchiveError::Header)?)
 }
 
-/// Parses seconds with an optional fraction.
+/// Parses seconds with an optional fraction, which is padded or cut to nine digits of nanoseconds.
 fn parse_time(text: &str) -> Option<(i64, u32)> {
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
     Some((seconds.parse().ok()?, format!("{fraction:0<9.9}").parse().ok()?))
