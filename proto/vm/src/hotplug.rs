@@ -127,8 +127,8 @@ fn plug_disk(spec: &VmSpec, live: &Domain, disk: &Disk) -> Result<Vec<DiskStep>>
         return Ok(vec![DiskStep::Plug(disk_xml(&running, disk))]);
     }
 
-    let existing = scsi_controller_count(live);
-    if existing > 0 && settings.scsi_controller != configured.scsi_controller {
+    let live_controllers = scsi_controller_count(live);
+    if live_controllers > 0 && settings.scsi_controller != configured.scsi_controller {
         fail!(Refused, "the change of its SCSI controller is pending");
     }
     settings.scsi_controller = configured.scsi_controller;
@@ -136,7 +136,8 @@ fn plug_disk(spec: &VmSpec, live: &Domain, disk: &Disk) -> Result<Vec<DiskStep>>
 
     // libvirt would add a missing controller itself, of another model and at another address.
     let mut steps = Vec::new();
-    for index in existing..running.controller_count(&DiskBus::Scsi, running.attached_disks()) {
+    let needed_controllers = running.controller_count(&DiskBus::Scsi, running.attached_disks());
+    for index in live_controllers..needed_controllers {
         let address = configured.pci_addresses.0.get(&BuiltInDevice::Scsi(index));
         check_can_plug(spec, live, address.map(|address| address.0))?;
         steps.push(DiskStep::Plug(controller_xml(&running, index)));

@@ -66,7 +66,8 @@ impl TryFrom<String> for ForeignMetadata {
         let is_foreign = name.namespace().is_some_and(|uri| !uri.starts_with("urn:peerage"))
             && !OWN_ELEMENTS.contains(&name.name())
             && !text.contains("<peerage:");
-        if !is_foreign || root.range() != (0..text.len()) {
+        let is_whole_text = root.range() == (0..text.len());
+        if !is_foreign || !is_whole_text {
             return Err(MetadataError);
         }
         Ok(Self(text))

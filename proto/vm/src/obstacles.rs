@@ -146,6 +146,7 @@ pub(crate) fn find_obstacles(root: Node<'_, '_>) -> Vec<String> {
 /// Checks an element and its descendants against [`VALUES`] and [`CHILDREN`].
 fn collect_element_obstacles(node: Node<'_, '_>, obstacles: &mut Vec<String>) {
     let name = node.tag_name().name();
+    // An RBD disk in peerage's own form is accepted, although the tables lack its type and source.
     let is_rbd_disk = name == "disk" && rbd::parse_source(node).is_some();
     for rule in VALUES {
         if rule.element == name
@@ -161,7 +162,7 @@ fn collect_element_obstacles(node: Node<'_, '_>, obstacles: &mut Vec<String>) {
     }
 
     for child in node.children().filter(Node::is_element) {
-        if name == "metadata" && (is_own_mark(child) || ForeignMetadata::from_node(child).is_ok()) {
+        if name == "metadata" && is_kept_metadata(child) {
             continue;
         }
         let child_name = child.tag_name().name();
@@ -177,6 +178,10 @@ fn collect_element_obstacles(node: Node<'_, '_>, obstacles: &mut Vec<String>) {
             obstacles.push(format!("<{name}><{other}>", other = child_name));
         }
     }
+}
+
+fn is_kept_metadata(node: Node<'_, '_>) -> bool {
+    is_own_mark(node) || ForeignMetadata::from_node(node).is_ok()
 }
 
 fn is_allowed_child(parent: &str, child: &str) -> bool {
@@ -280,12 +285,12 @@ fn has_equal_numa_nodes(root: Node<'_, '_>) -> bool {
     let cores_per_node = (cores / cells.len()).max(1);
     let last_memory: u64 = parse_at(*last_cell, "@memory").unwrap_or(0);
     // The first node also has the mebibytes that cannot be divided. libvirt prints KiB.
-    let tolerance = cells.len() as u64 * 1024;
+    let tolerance_kib = cells.len() as u64 * 1024;
     cells.iter().enumerate().all(|(node, cell)| {
         let first = node * cores_per_node;
         let expected = [format!("{first}-{}", first + cores_per_node - 1), first.to_string()];
         expected.iter().any(|cpus| cell.attribute("cpus") == Some(cpus.as_str()))
-            && last_memory.abs_diff(parse_at(*cell, "@memory").unwrap_or(0)) <= tolerance
+            && last_memory.abs_diff(parse_at(*cell, "@memory").unwrap_or(0)) <= tolerance_kib
     })
 }
 
@@ -298,6 +303,7 @@ fn collect_drive_obstacles(root: Node<'_, '_>, obstacles: &mut Vec<String>) {
         drives.iter().any(|drive| scsi_part(*drive, "address@controller") > 0);
 
     let is_pvscsi = find(root, "devices/controller", "model", "vmpvscsi").is_some();
+    // PVSCSI has a drive's port as its target, and the other controllers as its unit.
     let unused_part = if is_pvscsi { "address@unit" } else { "address@target" };
 
     let mut cd_count = 0;

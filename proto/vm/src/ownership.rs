@@ -186,11 +186,13 @@ impl LatestRecord {
     pub fn judge(&self, host: &HostIdentity, own_generation: u64) -> Ownership {
         let record = self.contents();
         // The handover is not recorded yet, or the storage was returned to a snapshot.
-        let is_outdated = (1..own_generation).contains(&record.generation);
+        let is_outdated = record.generation != 0 && record.generation < own_generation;
         // A clone of this host can share all but its node ID.
-        let is_handed_on = (1..record.generation).contains(&own_generation)
+        let is_handed_on = own_generation != 0
+            && own_generation < record.generation
             && record.owner.node_id != host.node_id;
-        if (record.names(host) && !is_handed_on) || is_outdated {
+        let is_still_named = record.names(host) && !is_handed_on;
+        if is_still_named || is_outdated {
             return Ownership::Owned;
         }
 

@@ -68,7 +68,8 @@ pub fn record_xml(snapshot: &Snapshot, definition: &str) -> Result<String> {
         .children(parent)
         .child(element("disks").children(disks));
     // The builder takes only constant markup, so the definitions are spliced in as the last children.
-    let inactive = as_inactive_domain(definition).filter(|_| snapshot.memory).unwrap_or_default();
+    let inactive = if snapshot.memory { as_inactive_domain(definition) } else { None };
+    let inactive = inactive.unwrap_or_default();
     let end = format!("{definition}{inactive}</domainsnapshot>");
     Ok(record.to_string().replace("</domainsnapshot>", &end))
 }
@@ -88,7 +89,10 @@ pub fn running_hardware(xml: &str, spec: &VmSpec) -> Result<Option<VmSpec>> {
     let (snapshot, _is_external) = parse_snapshot(xml)?;
     let document = parse(xml)?;
     let domains = select(document.root_element(), "domain");
-    let Some(node) = domains.first().filter(|_| snapshot.memory) else { return Ok(None) };
+    if !snapshot.memory {
+        return Ok(None);
+    }
+    let Some(node) = domains.first() else { return Ok(None) };
 
     let domain = Domain::parse(&xml[node.range()])?;
     let running = domain.running_spec(&spec.without_secrets());
@@ -107,7 +111,8 @@ pub fn includes_disk(xml: &str, disk: &Disk) -> bool {
     }
 }
 
-/// Returns a record in which the volume of `old` is replaced by that of `new`.
+/// Returns a record in which the volume of `old` is replaced by that of `new`. If `new` has no
+/// direct I/O, the disk's cache and I/O modes are replaced too.
 pub fn with_moved_disk(xml: &str, old: &Disk, new: &Disk) -> String {
     let mut moved = String::new();
     for part in xml.split_inclusive("<disk ") {

@@ -581,6 +581,7 @@ impl VmSpec {
             cloud_init: None,
         }
     }
+
     /// Returns the disks with which it starts.
     pub fn attached_disks(&self) -> impl Iterator<Item = &Disk> {
         self.disks.iter().filter(|disk| !disk.is_detached)

@@ -80,7 +80,7 @@ impl Platform {
         self.settings.clock = Some(self.clock());
         self.os = configured.os;
 
-        let minimum = configured.settings.min_memory.filter(|_| self.settings.balloon);
+        let minimum = if self.settings.balloon { configured.settings.min_memory } else { None };
         self.settings.min_memory = minimum.map(|minimum| minimum.min(self.memory));
         // A flag that libvirt turns off by itself stays only if it was configured.
         let flags = &mut self.settings.cpu_flags;
@@ -235,7 +235,8 @@ fn parse_hyperv(root: Node<'_, '_>) -> HyperV {
     hyperv
 }
 
-/// Only a drive on a further controller shows that each has its own.
+/// Reads the SCSI controller's model. The XML shows one VirtIO controller per drive only through a
+/// drive on a controller other than the first.
 fn parse_scsi_controller(root: Node<'_, '_>) -> ScsiController {
     if let Some(emulated) = select(root, "devices").into_iter().find_map(parse_emulated_scsi) {
         return emulated;
@@ -264,12 +265,11 @@ fn parse_display_memory(root: Node<'_, '_>, model: DisplayModel) -> u32 {
 }
 
 fn parse_spice_port(graphics: Node<'_, '_>) -> Option<SpicePort> {
-    let is_automatic = graphics.attribute("autoport") == Some("yes");
-    let port = if is_automatic { None } else { parse_at(graphics, "@port") };
-    let listens = value(graphics, "listen@type").is_none_or(|kind| kind == "address");
-    if !listens || (port.is_none() && !is_automatic) {
+    if value(graphics, "listen@type").is_some_and(|kind| kind != "address") {
         return None;
     }
+    let is_automatic = graphics.attribute("autoport") == Some("yes");
+    let port = if is_automatic { None } else { Some(parse_at(graphics, "@port")?) };
     Some(SpicePort { address: parse_at(graphics, "listen@address"), port })
 }
 

@@ -9,8 +9,11 @@ use crate::quirks::Quirk;
 use crate::spec::{Disk, DrivePort, Platform, VmSpec};
 use crate::{Result, fail, fail_at};
 
+const SCSI_PORTS: u8 = 31;
+const SATA_CONTROLLERS: u8 = 3;
 const SATA_PORTS_PER_CONTROLLER: u8 = 6;
 pub(crate) const LSI_PORTS: u8 = 7;
+const IDE_CHANNELS: u8 = 2;
 const IDE_PORTS_PER_CHANNEL: u8 = 2;
 
 impl DiskBus {
@@ -18,9 +21,9 @@ impl DiskBus {
     fn port_count(&self, platform: &Platform) -> u8 {
         match self {
             Self::Scsi if platform.settings.scsi_controller == ScsiController::Lsi => LSI_PORTS,
-            Self::Scsi => 31,
-            Self::Sata => 3 * SATA_PORTS_PER_CONTROLLER,
-            Self::Ide => 2 * IDE_PORTS_PER_CHANNEL,
+            Self::Scsi => SCSI_PORTS,
+            Self::Sata => SATA_CONTROLLERS * SATA_PORTS_PER_CONTROLLER,
+            Self::Ide => IDE_CHANNELS * IDE_PORTS_PER_CHANNEL,
             Self::Virtio | Self::Other(_) => 0,
         }
     }
@@ -29,6 +32,7 @@ impl DiskBus {
     pub(super) fn port_at(&self, address: &DriveAddress) -> Option<u8> {
         let DriveAddress { controller, channel, target, unit } = *address;
         match self {
+            // PVSCSI has the port as its target and the others as their unit. The other field is 0.
             Self::Scsi => unit.checked_add(target),
             Self::Sata => controller.checked_mul(SATA_PORTS_PER_CONTROLLER)?.checked_add(unit),
             Self::Ide => channel.checked_mul(IDE_PORTS_PER_CHANNEL)?.checked_add(unit),

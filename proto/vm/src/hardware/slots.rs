@@ -13,10 +13,12 @@ use super::pci::{SLOTS, SPARE_SLOTS};
 use crate::spec::{PciAddress, Platform, SEED_ADDRESS, VmSpec};
 
 impl Platform {
-    /// Returns the listed controller that provides a bus. The root bus has none.
+    /// Returns the listed controller that provides a bus. The list starts at bus 1, as the root bus
+    /// has none.
     pub(crate) fn controller_of_bus(&self, bus: u8) -> Option<&PciController> {
         self.settings.pci_controllers.0.get(usize::from(bus).checked_sub(1)?)
     }
+
     /// Returns whether a device at this address can be plugged and unplugged by itself.
     pub(crate) fn allows_hotplug_at(&self, [bus, _, function]: PciAddress) -> bool {
         if function != 0 {
@@ -61,7 +63,9 @@ impl VmSpec {
         let controllers = &self.platform.settings.pci_controllers.0;
         let last_bridge =
             controllers.iter().rposition(|controller| controller.model == PciBridge)?;
-        let address = [u8::try_from(last_bridge + 1).ok()?, SEED_ADDRESS[1], 0];
+        let bus = u8::try_from(last_bridge + 1).ok()?;
+        let [_, slot, _] = SEED_ADDRESS;
+        let address = [bus, slot, 0];
         (self.platform.is_q35() && self.is_slot_free(address)).then_some(address)
     }
 

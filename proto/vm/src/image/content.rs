@@ -20,6 +20,8 @@ const VHD_MAGIC: &[u8] = b"conectix";
 const VHD_FIXED: &[u8] = &[0, 0, 0, 2];
 const VHD_DYNAMIC: &[u8] = &[0, 0, 0, 3];
 const VHD_TYPE_OFFSET: usize = 60;
+/// Where the header of a sparse VMDK has the disk's size in sectors.
+const VMDK_CAPACITY_OFFSET: usize = 12;
 
 /// The magic bytes and the names of formats that are recognized only to be named in an error.
 const UNSUPPORTED: &[(&[u8], &str)] = &[
@@ -146,7 +148,9 @@ pub fn identify(header: &[u8], extension: Option<&str>) -> Result<Content, Conte
 /// `header` has its first [`HEADER_BYTES`], or all of a shorter member.
 pub fn is_disk(header: &[u8], extension: Option<&str>) -> bool {
     // A Linux kernel has the signature of a boot sector, and an initrd is often called initrd.img.
-    if has_bytes(header, 0x202, b"HdrS") || header.starts_with(b"07070") {
+    let is_kernel = has_bytes(header, 0x202, b"HdrS");
+    let is_cpio = header.starts_with(b"07070");
+    if is_kernel || is_cpio {
         return false;
     }
     let fills_header = header.len() >= HEADER_BYTES;
@@ -173,15 +177,18 @@ pub fn is_fixed_vhd(last_sector: &[u8]) -> bool {
 /// `length` is the actual one.
 pub fn declared_length(content: Content, header: &[u8], length: u64) -> u64 {
     match content {
-        // The primary volume descriptor has the number and the size of the blocks.
+        // Only an ISO 9660 image has this primary volume descriptor.
         Content::Native(ImageFormat::Iso) if has_bytes(header, 0x8000, b"\x01CD001") => {
-            little_endian(header, 0x8050, 4) * little_endian(header, 0x8080, 2)
+            let block_count = little_endian(header, 0x8050, 4);
+            let block_bytes = little_endian(header, 0x8080, 2);
+            block_count * block_bytes
         }
         Content::Native(ImageFormat::Raw) => last_partition_end(header).saturating_mul(SECTOR),
-        // The offset of the data, plus the number of allocated blocks times their size.
         Content::Foreign(ForeignFormat::Vdi) => {
-            little_endian(header, 0x158, 4)
-                + little_endian(header, 0x184, 4) * little_endian(header, 0x178, 4)
+            let data_start = little_endian(header, 0x158, 4);
+            let allocated_blocks = little_endian(header, 0x184, 4);
+            let block_bytes = little_endian(header, 0x178, 4);
+            data_start + allocated_blocks * block_bytes
         }
         Content::Foreign(ForeignFormat::Vmdk) => end_of_last_grain(header, length).unwrap_or(0),
         _ => 0,
@@ -193,14 +200,16 @@ pub fn declared_length(content: Content, header: &[u8], length: u64) -> u64 {
 fn end_of_last_grain(header: &[u8], length: u64) -> Option<u64> {
     const COMPRESSED: u64 = 1 << 16;
 
-    let capacity = little_endian(header, 12, 8);
-    let grain = little_endian(header, 20, 8);
-    if little_endian(header, 8, 4) & COMPRESSED != 0 || capacity.checked_rem(grain)? != 0 {
+    let flags = little_endian(header, 8, 4);
+    let capacity_sectors = little_endian(header, VMDK_CAPACITY_OFFSET, 8);
+    let grain_sectors = little_endian(header, 20, 8);
+    if flags & COMPRESSED != 0 || capacity_sectors.checked_rem(grain_sectors)? != 0 {
         return None;
     }
     let data_start = little_endian(header, 64, 8).checked_mul(SECTOR)?;
     let data_bytes = length.checked_sub(data_start)?;
-    data_start.checked_add(data_bytes.checked_next_multiple_of(grain.checked_mul(SECTOR)?)?)
+    let grain_bytes = grain_sectors.checked_mul(SECTOR)?;
+    data_start.checked_add(data_bytes.checked_next_multiple_of(grain_bytes)?)
 }
 
 /// Returns the format of another hypervisor's disk, and whether all its data is in this file.
@@ -224,8 +233,9 @@ fn identify_foreign(header: &[u8]) -> Option<(ForeignFormat, bool)> {
 /// Returns whether a sparse VMDK is a whole disk without a parent. If its capacity is zero, QEMU opens
 /// the extents that its embedded descriptor names, which can be any files (CVE-2022-47951).
 fn is_single_vmdk(header: &[u8]) -> bool {
-    let capacity = little_endian(header, 12, 8);
-    let rest = bytes_from_sector(header, little_endian(header, 28, 8));
+    let capacity = little_endian(header, VMDK_CAPACITY_OFFSET, 8);
+    let descriptor_sector = little_endian(header, 28, 8);
+    let rest = bytes_from_sector(header, descriptor_sector);
     let bytes = rest.split(|byte| *byte == 0).next().unwrap_or_default();
     let descriptor = String::from_utf8_lossy(bytes).to_ascii_lowercase().replace(' ', "");
 
@@ -258,6 +268,7 @@ fn gpt_end(header: &[u8]) -> u64 {
 
 /// An entry has its boot flag at byte 0, its type at 4, its first sector at 8 and its length at 12.
 fn mbr_end(header: &[u8]) -> u64 {
+    const BOOTABLE: u8 = 0x80;
     const GPT_PROTECTIVE: u8 = 0xee;
 
     if !has_boot_sector(header) {
@@ -266,7 +277,7 @@ fn mbr_end(header: &[u8]) -> u64 {
 
     let entries = header[446..510].as_chunks::<16>().0.iter();
     // A file system's boot sector has code in place of the table.
-    if entries.clone().any(|entry| ![0, 0x80].contains(&entry[0])) {
+    if entries.clone().any(|entry| ![0, BOOTABLE].contains(&entry[0])) {
         return 0;
     }
     let used = entries.filter(|entry| ![0, GPT_PROTECTIVE].contains(&entry[4]));

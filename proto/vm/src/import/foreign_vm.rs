@@ -1,4 +1,5 @@
-//! A VM of another hypervisor, in terms of peerage's hardware. Each device has its source's *key*.
+//! A VM of another hypervisor, in terms of peerage's hardware. Each device has a *key*, such as
+//! `scsi0`, by which `--drop` names it.
 
 use peerage_guest::vm::hardware::{FirmwareSize, NEWEST_REVISION};
 use peerage_guest::vm::import::{SourceNic, SourceVm};
@@ -154,7 +155,8 @@ impl ForeignVm {
     }
 }
 
-/// Turns a name such as `Home Assistant (2)` into `Home-Assistant-2`.
+/// Turns a name such as `Home Assistant (2)` into `Home-Assistant-2`, keeping at most 56
+/// characters of it. A valid name stays as it is.
 fn to_vm_name(name: &str) -> String {
     let words = name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     let joined = format!("{:.56}", words.collect::<Vec<_>>().join("-"));

@@ -57,7 +57,7 @@ impl NamedInventory<'_> {
         Ok(())
     }
 
-    /// Finds a name whose functions start with `first` and are all among `remaining`, and takes
+    /// Finds a name whose functions include `first` and are all among `remaining`, and takes
     /// them out. The name in the alias is preferred, and then the one with the most functions.
     fn take_pci_name(
         self,
@@ -78,7 +78,8 @@ impl NamedInventory<'_> {
             }
         }
         candidates.sort_by_key(|(name, addresses)| {
-            (first.name.as_ref() != Some(*name), Reverse(addresses.len()))
+            let differs_from_alias = first.name.as_ref() != Some(*name);
+            (differs_from_alias, Reverse(addresses.len()))
         });
 
         let Some((name, addresses)) = candidates.first() else {

@@ -90,9 +90,10 @@ impl<'h> NamedInventory<'h> {
     /// # Errors
     /// The domain must not start.
     pub fn check_start(self, spec: &'h VmSpec, domain: &DomainDevices) -> Result<()> {
-        let together: Vec<PciSelector> = domain.pci.iter().map(|hostdev| hostdev.source).collect();
+        let vm_functions: Vec<PciSelector> =
+            domain.pci.iter().map(|hostdev| hostdev.source).collect();
         for Assignment { device, functions, .. } in self.check_definition(spec, domain)? {
-            self.inventory.check_assignable(&device.name, &functions, &together)?;
+            self.inventory.check_assignable(&device.name, &functions, &vm_functions)?;
         }
         for declared in &domain.declared {
             if let DeviceMapping::Usb(selector) = find_mapping(self.mappings, &declared.name)? {
@@ -134,6 +135,7 @@ impl<'h> NamedInventory<'h> {
 }
 
 impl Assignment<'_> {
+    /// Returns whether `domain` has exactly these functions, in order, and this ROM for the device.
     fn matches(&self, domain: &DomainDevices) -> bool {
         let name = Some(&self.device.name);
         let hostdevs: Vec<_> =

@@ -107,7 +107,8 @@ impl VmSpec {
     /// Checks the host devices, whatever the host is.
     pub(crate) fn check_devices(&self) -> Result<()> {
         let pci_count = self.pci_devices().count();
-        if pci_count.max(self.devices.len() - pci_count) > DEVICES_MAX {
+        let usb_count = self.devices.len() - pci_count;
+        if pci_count.max(usb_count) > DEVICES_MAX {
             fail_at!(
                 DEVICE_FIELD,
                 Invalid,

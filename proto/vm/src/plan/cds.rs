@@ -66,7 +66,8 @@ impl Draft<'_> {
         Ok(DrivePort { bus, port })
     }
 
-    /// Moves each drive that the user has not `placed` away from a port that a disk has been given.
+    /// Moves each drive away from a port that a disk has been given. `placed` has the names of the
+    /// drives whose ports the user has chosen, which stay.
     pub(super) fn move_displaced_cds(&mut self, placed: &[String]) -> Result<()> {
         for mut drive in self.spec.present_cd_drives() {
             let is_taken =

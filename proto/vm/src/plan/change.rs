@@ -208,7 +208,8 @@ fn check_disks_may_change(spec: &VmSpec, changes: &VmChanges) -> Result<()> {
     let name = &spec.name;
     let grows_disks = !changes.grow_disks.is_empty();
     let removes_disks = !changes.remove_disks.is_empty();
-    if spec.template && (grows_disks || removes_disks) {
+    let alters_disks = grows_disks || removes_disks;
+    if spec.template && alters_disks {
         fail!(
             Refused,
             "{name} is a template, whose disks cannot change: change a clone, or convert it to a \
@@ -229,9 +230,9 @@ fn set_disk(draft: &mut Draft<'_>, DiskChange { disk, to }: &DiskChange) -> Resu
         );
     }
     let position = disk_position(&draft.spec, disk)?;
-    let disk = draft.spec.disks.remove(position);
-    draft.configure_and_add_disk(disk, to)?;
-    // A new disk gets the bus of the first one.
+    let current = draft.spec.disks.remove(position);
+    draft.configure_and_add_disk(current, to)?;
+    // The disk is now last. The order matters, because a new disk gets the bus of the first one.
     draft.spec.disks.sort_by_key(|disk| disk.index);
     Ok(())
 }

@@ -88,7 +88,9 @@ impl Draft<'_> {
                 "{name} moves to the bus {bus}: the guest needs a driver for it, and the disk's \
                  name and ID change there"
             ));
-            disk.settings.ssd &= bus != DiskBus::Virtio;
+            if bus == DiskBus::Virtio {
+                disk.settings.ssd = false;
+            }
             disk.bus = bus;
             self.place_disk(&mut disk)?;
         }
@@ -154,7 +156,7 @@ impl Draft<'_> {
         }
     }
 
-    /// Gives a disk that the planned VM does not have a free port or PCI address on its bus.
+    /// Gives `disk` a free port or PCI address on its bus. The planned VM must not have it yet.
     pub(super) fn place_disk(&self, disk: &mut Disk) -> Result<()> {
         disk.address = None;
         disk.set_port(None);

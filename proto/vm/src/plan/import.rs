@@ -123,7 +123,8 @@ impl<'a> Import<'a> {
         }
         let draft = &mut self.draft;
         for (index, source) in (0..).zip(&self.vm.disks) {
-            // A larger disk would no longer end with its second partition table.
+            // The size is rounded only to a sector: a larger disk would no longer end with its second
+            // partition table.
             let size = ByteSize(source.size.0.div_ceil(SECTOR_BYTES).saturating_mul(SECTOR_BYTES));
             let storage = self.options.storage.as_deref();
             let chain = draft.add_planned_volume(index, storage, size, DiskContent::Empty)?;
@@ -234,7 +235,8 @@ impl<'a> Import<'a> {
         if let Some(mtu) = foreign.mtu
             && let Some(nic) = draft.spec.nics.last_mut()
         {
-            if mtu >= MTU_MIN && Some(mtu) <= nic.mtu {
+            // Connecting has given the card the MTU of its new network.
+            if nic.mtu.is_some_and(|network_mtu| (MTU_MIN..=network_mtu).contains(&mtu)) {
                 nic.mtu = Some(mtu);
             } else {
                 let effect = "the card gets the MTU of its new network";

@@ -37,7 +37,7 @@ impl Draft<'_> {
         for UnsupportedSetting { item, value } in platform.remove_unsupported(capabilities) {
             differences.push(Difference::visible(item.as_str(), value, HOST_LACKS_IT));
         }
-        // Its warnings are about a backup, so the changes are listed below.
+        // The warnings that this returns speak of a backup, so `list_replacements` replaces them.
         platform.prepare_restore(capabilities, self.host.limits())?;
         platform.normalize();
         differences.extend(list_replacements(&vm.platform, platform));
@@ -100,13 +100,13 @@ fn has_slot_names(platform: &Platform) -> bool {
 fn list_replacements(old: &Platform, new: &Platform) -> Vec<Difference> {
     let is_too_small = old.memory < MEMORY_MIN;
     let mut differences = Vec::new();
-    for ((item, old), (_, new)) in describe_resources(old).into_iter().zip(describe_resources(new))
-    {
-        if old != new {
+    let resources = describe_resources(old).into_iter().zip(describe_resources(new));
+    for ((item, old_value), (_, new_value)) in resources {
+        if old_value != new_value {
             let is_raised = item == "memory" && is_too_small;
             let effect =
                 if is_raised { "a VM needs at least this much memory" } else { HOST_LACKS_IT };
-            differences.push(Difference::visible(item, old, effect).replaced_by(new));
+            differences.push(Difference::visible(item, old_value, effect).replaced_by(new_value));
         }
     }
 

@@ -51,7 +51,8 @@ impl Draft<'_> {
         let is_other_size = size.is_some() && size != old.platform.firmware_size();
         let is_other_firmware = is_other_size || platform.firmware != old.platform.firmware;
         let is_other_tpm = platform.tpm != old.platform.tpm;
-        if is_running && (is_other_firmware || is_other_tpm) {
+        let changes_firmware_or_tpm = is_other_firmware || is_other_tpm;
+        if is_running && changes_firmware_or_tpm {
             fail!(
                 Refused,
                 "{} is running: stop it before you change its firmware, or add or remove its TPM",
@@ -65,10 +66,11 @@ impl Draft<'_> {
         }
         let loses_variables = is_other_firmware && old.platform.firmware != Firmware::Bios;
         let loses_tpm = old.platform.tpm && !platform.tpm;
-        if old.protection && (loses_variables || loses_tpm) {
+        let loses_data = loses_variables || loses_tpm;
+        if old.protection && loses_data {
             fail!(Refused, "{name} is protected: turn its protection off first", name = old.name);
         }
-        if old.platform.tpm && (is_other_firmware || is_other_tpm) {
+        if old.platform.tpm && changes_firmware_or_tpm {
             self.warnings.push(
                 "a disk that BitLocker has encrypted needs its recovery key after this change"
                     .to_owned(),
@@ -156,6 +158,8 @@ impl Draft<'_> {
 
         let leaves_all_to_libvirt =
             requested_addresses.is_some_and(|addresses| addresses.is_empty());
+        // Of these devices, those without an address are left to libvirt, except perhaps the
+        // cloud-init disk.
         let existing = match old {
             _ if leaves_all_to_libvirt => devices,
             Some(old) if old.platform.is_q35() == self.spec.platform.is_q35() => {
@@ -173,7 +177,8 @@ impl Draft<'_> {
         let settings = &platform.settings;
         let wants_hyperv =
             requested.hyperv.as_ref().is_some_and(|hyperv| !hyperv.enlightenments.is_empty());
-        if !platform.kvm && (wants_hyperv || requested.hide_kvm == Some(true)) {
+        let needs_kvm = wants_hyperv || requested.hide_kvm == Some(true);
+        if needs_kvm && !platform.kvm {
             self.warnings.push(
                 "Hyper-V's enlightenments and hiding KVM have no effect while the VM is emulated"
                     .to_owned(),

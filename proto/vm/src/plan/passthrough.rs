@@ -75,13 +75,15 @@ impl Draft<'_> {
         if let Some(device) = &existing {
             check_kind(device, mapping)?;
         }
-        if kind == DeviceKind::Usb && *options != DeviceOptions::from(name.clone()) {
+        let has_options = *options != DeviceOptions::from(name.clone());
+        if kind == DeviceKind::Usb && has_options {
             fail_at!(DEVICE_FIELD, Invalid, "{name} is a USB device, which has no options");
         }
         if *x_vga == Some(true) && !self.is_gpu(mapping)? {
             fail_at!("x_vga", Invalid, "{name} is no VGA controller, so it cannot have x-vga=1");
         }
 
+        // An existing device moves only if `pcie` asks for the other kind of bus.
         let address = match &existing {
             Some(old) if pcie.is_none_or(|pcie| pcie == self.spec.is_behind_port(old.address)) => {
                 old.address
@@ -108,6 +110,7 @@ impl Draft<'_> {
         Ok(functions.iter().any(|function| function.is_vga()))
     }
 
+    /// Returns the address for a device. Without a choice in `pcie`, q35 uses PCI Express.
     fn place_device(&mut self, kind: DeviceKind, pcie: Option<bool>) -> Result<PciAddress> {
         let is_q35 = self.spec.platform.is_q35();
         if kind == DeviceKind::Usb {

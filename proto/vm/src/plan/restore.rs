@@ -57,6 +57,7 @@ pub fn plan_restore(
     draft.admit_inherited_devices(current);
     keep_other_disks(&mut draft, source, current_disks)?;
     // The order may name a disk that is excluded from backups, or a card that is left out.
+    // With itself as the old spec, the disks count as unchanged, so none is added to the order.
     let restored = draft.spec.clone();
     repair_boot_order(&mut draft.spec, &restored);
 
@@ -199,7 +200,8 @@ fn keep_other_disks(
     // The disks that can keep their names come first, so that no renamed disk takes such a name.
     for disk in with_free_name.into_iter().chain(to_rename) {
         let old = disk.name();
-        let is_detached = disk.is_detached || disk.settings.backup;
+        let is_excluded = !disk.settings.backup;
+        let is_detached = disk.is_detached || !is_excluded;
         let new = draft.add_existing_disk(Disk { is_detached, ..disk.clone() })?;
         let warning = if draft.spec.attached_disks().any(|disk| disk.name() == new) {
             format!("{old} is excluded from backups, so it keeps its current data")

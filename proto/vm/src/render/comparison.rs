@@ -33,6 +33,7 @@ fn with_running_disk_order(xml: &str, migratable_xml: &str) -> Result<String> {
         running_disks.iter().position(|other| value(*other, "target@dev") == target)
     });
     let mut result = xml.to_owned();
+    // Replacing from the end keeps the earlier ranges valid.
     for (place, disk) in disks.iter().zip(ordered).rev() {
         result.replace_range(place.range(), &xml[disk.range()]);
     }
@@ -77,6 +78,7 @@ fn with_running_controller_order(xml: &str, migratable_xml: &str) -> Result<Stri
     ordered.extend(remaining.iter().map(|controller| &xml[controller.range()]));
 
     let mut result = xml.to_owned();
+    // The first controller becomes the whole list, and the others are removed, from the end.
     for (position, controller) in controllers.iter().enumerate().rev() {
         result.replace_range(controller.range(), if position == 0 { &ordered } else { "" });
     }

@@ -37,7 +37,9 @@ enum ThreadUser {
 /// The I/O threads of a VM, by their position.
 pub(super) struct IoThreads {
     users: Vec<ThreadUser>,
+    /// How many threads the domain has. Users beyond that number share them.
     count: usize,
+    /// Whether the devices are assigned to the threads, which are otherwise idle.
     are_used: bool,
 }
 
@@ -51,6 +53,7 @@ impl IoThreads {
         let mut users = Vec::new();
         for disk in spec.attached_disks() {
             let user = match disk.port() {
+                // A VirtIO disk has no port.
                 None => ThreadUser::Disk(disk.index),
                 Some(port) if port.bus == DiskBus::Scsi && has_virtio_scsi => {
                     ThreadUser::ScsiController(port.address(&spec.platform).controller)
@@ -71,6 +74,7 @@ impl IoThreads {
         element("iothreads").text(self.count)
     }
 
+    /// Returns libvirt's ID of the user's thread, which counts from 1.
     fn id_of(&self, user: &ThreadUser) -> Option<usize> {
         let position = self.users.iter().position(|other| other == user)?;
         // A hot-plugged disk shares a thread until the next start.
@@ -163,6 +167,7 @@ pub(super) fn disk_source(disk: &Disk) -> (&'static str, Element) {
 
 pub(super) fn hard_disk(spec: &VmSpec, disk: &Disk, threads: Option<&IoThreads>) -> Element {
     let (kind, source) = disk_source(disk);
+    // A rotation rate of 1 means a medium that does not rotate.
     let target = element("target")
         .set("dev", disk.target())
         .set("bus", &disk.bus)

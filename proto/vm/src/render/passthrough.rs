@@ -97,17 +97,18 @@ pub fn usb_hostdev_xml(hostdev: &UsbHostdev, port: Option<usize>) -> String {
             .child(element("vendor").set("id", format_args!("{:#06x}", id.vendor)))
             .child(element("product").set("id", format_args!("{:#06x}", id.product)));
     }
-    let number = element("address").set_some("bus", hostdev.bus).set_some("device", hostdev.number);
+    let host_address =
+        element("address").set_some("bus", hostdev.bus).set_some("device", hostdev.number);
     let alias = hostdev.name.as_ref().map(|name| format!("{ALIAS_PREFIX}{name}"));
-    let address = port.map(|port| {
+    let guest_address = port.map(|port| {
         element("address").set("type", "usb").set("bus", USB_CONTROLLER_INDEX).set("port", port)
     });
     element("hostdev")
         .set("mode", "subsystem")
         .set("type", "usb")
-        .child(source.child(number))
+        .child(source.child(host_address))
         .children(alias.map(|alias| element("alias").set("name", alias)))
-        .children(address)
+        .children(guest_address)
         .to_string()
 }
 

@@ -145,10 +145,11 @@ pub(super) fn cpu_element(platform: &Platform) -> Element {
             .set("name", name)
     });
 
-    let vcpu_multiple = settings.sockets.saturating_mul(settings.threads).max(1);
+    let sockets_times_threads = settings.sockets.saturating_mul(settings.threads).max(1);
+    // The platform's `cores` counts all vCPUs, and libvirt's the cores of one socket.
     let topology = element("topology")
         .set("sockets", settings.sockets)
-        .set("cores", platform.cores / vcpu_multiple)
+        .set("cores", platform.cores / sockets_times_threads)
         .set("threads", settings.threads);
     cpu.child(topology)
         .children(address_width_element(platform))

@@ -66,8 +66,8 @@ impl<'a, 'x> Translation<'a, 'x> {
         let file_id = disk.and_then(|disk| attribute(disk, "fileRef")).filter(|id| !id.is_empty());
         let file = file_id.and_then(|id| attribute(self.find_element("File", "id", id)?, "href"));
         let lacks_file = file_id.is_some() && file.is_none();
-        let Some(disk) = disk.filter(|disk| !lacks_file && attribute(*disk, "parentRef").is_none())
-        else {
+        let has_parent = disk.is_some_and(|disk| attribute(disk, "parentRef").is_some());
+        let Some(disk) = disk.filter(|_| !lacks_file && !has_parent) else {
             fail!(
                 Invalid,
                 "the OVA does not have all of {key}: export the VM again, or add --drop {key}"
@@ -82,16 +82,18 @@ impl<'a, 'x> Translation<'a, 'x> {
         }
         let size =
             to_bytes(capacity, attribute(disk, "capacityAllocationUnits").unwrap_or("byte"))?;
-        Ok((ByteSize(size), file.map(|name| name.rsplit('/').next().unwrap_or(name).to_owned())))
+        let file_name = file.map(|path| path.rsplit('/').next().unwrap_or(path).to_owned());
+        Ok((ByteSize(size), file_name))
     }
 
     fn find_element(
         &self,
         element: &'static str,
-        name: &str,
-        wanted: &str,
+        attribute_name: &str,
+        value: &str,
     ) -> Option<Node<'a, 'x>> {
-        find_all(self.envelope, element).find(|node| attribute(*node, name) == Some(wanted))
+        find_all(self.envelope, element)
+            .find(|node| attribute(*node, attribute_name) == Some(value))
     }
 
     fn controller_of(&self, drive: Node<'_, '_>) -> Option<Node<'a, 'x>> {
@@ -132,15 +134,18 @@ impl<'a, 'x> Translation<'a, 'x> {
 
     /// Returns a drive's former port, or else the next that is free. The plan refuses one too many.
     fn free_port(&self, bus: &DiskBus, item: Node<'_, '_>) -> u8 {
+        const KEPT_PORTS: u8 = 6;
+
         let former = match (bus, self.controller_number(item), unit_of(item)) {
             (DiskBus::Ide, channel @ 0..2, unit @ 0..2) => Some(2 * channel + unit),
             (DiskBus::Ide, ..) => None,
-            (_, _, unit) => Some(unit).filter(|port| *port < 6),
+            (_, _, unit) => (unit < KEPT_PORTS).then_some(unit),
         };
         let mut candidates = former.into_iter().chain(0..u8::MAX);
         candidates.find(|port| self.is_port_free(bus, *port)).unwrap_or(u8::MAX)
     }
 
+    /// The bus of the CD drives is not compared: they come last, and all share one bus.
     fn is_port_free(&self, bus: &DiskBus, port: u8) -> bool {
         self.vm.disks.iter().all(|disk| disk.bus != *bus || disk.settings.port != Some(port))
             && self.vm.cds.iter().all(|cd| cd.port.port != port)

@@ -144,10 +144,12 @@ fn default_items<'a, 'x>(
 }
 
 fn is_in_configuration(configuration: Option<&str>, item: &Node<'_, '_>) -> bool {
-    !resource_type(*item).is_empty()
-        && attribute(*item, "bound").is_none_or(|bound| bound == "normal")
-        && attribute(*item, "configuration")
-            .is_none_or(|ids| ids.split(' ').any(|id| Some(id) == configuration))
+    let is_device = !resource_type(*item).is_empty();
+    let is_bound = attribute(*item, "bound").is_some_and(|bound| bound != "normal");
+    // An item that names no configuration is in all of them.
+    let is_included = attribute(*item, "configuration")
+        .is_none_or(|ids| ids.split(' ').any(|id| Some(id) == configuration));
+    is_device && !is_bound && is_included
 }
 
 fn resource_type<'a>(item: Node<'a, '_>) -> &'a str {
@@ -183,7 +185,8 @@ impl<'a, 'x> Translation<'a, 'x> {
         if let Some(processor) = self.items_of(&[PROCESSOR]).pop() {
             let cores = positive_number(processor, "VirtualQuantity").unwrap_or(1);
             // VMware's default is a socket for each core, and VirtualBox has only one socket.
-            let default = if find_first(self.system, "Machine").is_some() { cores } else { 1 };
+            let is_virtualbox = find_first(self.system, "Machine").is_some();
+            let default = if is_virtualbox { cores } else { 1 };
             let per_socket = positive_number(processor, "CoresPerSocket").unwrap_or(default);
             self.vm.platform.cores = cores;
             self.vm.platform.settings.sockets =

@@ -37,8 +37,8 @@ fn parse_nic(
     item: Node<'_, '_>,
     adapter: Option<Node<'_, '_>>,
 ) -> ForeignNic {
-    let [mac, cable, model, slot] =
-        ["MACAddress", "cable", "type", "slot"].map(|name| attribute(adapter?, name));
+    let [mac, cable, model, slot_index] =
+        ["MACAddress", "cable", "type", "slot"].map(|key| attribute(adapter?, key));
     let network = adapter.and_then(named_network).or(child_text(item, "Connection"));
     let source = SourceNic {
         name,
@@ -51,7 +51,7 @@ fn parse_nic(
         Some(model) => to_model(&model.to_ascii_lowercase()),
         None => to_model(&subtype(item)),
     };
-    let slot = slot.and_then(|slot| VIRTUALBOX_SLOTS.get(slot.parse::<usize>().ok()?));
+    let slot = slot_index.and_then(|index| VIRTUALBOX_SLOTS.get(index.parse::<usize>().ok()?));
     let address = slot.map(|slot| [0, *slot, 0]);
     ForeignNic { source, number, model, address, queues: None, mtu: None }
 }
@@ -62,8 +62,12 @@ fn named_network<'a>(adapter: Node<'a, '_>) -> Option<&'a str> {
 }
 
 fn parse_mac(text: &str) -> Option<String> {
-    let digits = Some(text.replace([':', '-'], "")).filter(|digits| digits.len() == 12)?;
-    let bytes = u64::from_str_radix(&digits, 16).ok().filter(|bits| *bits != 0)?.to_be_bytes();
+    let digits = text.replace([':', '-'], "");
+    let bits = u64::from_str_radix(&digits, 16).ok()?;
+    if digits.len() != 12 || bits == 0 {
+        return None;
+    }
+    let bytes = bits.to_be_bytes();
     let octets: Vec<String> = bytes[2..].iter().map(|byte| format!("{byte:02x}")).collect();
     Some(octets.join(":")).filter(|mac| is_usable_prefix(mac))
 }

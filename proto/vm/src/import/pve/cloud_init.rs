@@ -59,7 +59,8 @@ impl Translation {
         }
     }
 
-    /// Returns peerage's settings, and leaves in `settings` what they lack.
+    /// Returns peerage's settings, and leaves in `settings` what they lack. `take_with` removes a
+    /// setting only if its closure returns `Some`.
     fn translate_cloud_init(&self, settings: &mut Properties) -> Option<CloudInit> {
         settings.take("citype");
         // Only the clones of a template would still upgrade their packages.
@@ -88,13 +89,16 @@ impl Translation {
         has_same_network &= options.addresses.is_empty() || !options.dns.is_empty();
         has_same_network &=
             !settings.0.contains_key("searchdomain") && !settings.0.contains_key("cicustom");
-        if self.windows_version > 0 || !(has_same_network || self.vm.is_template) {
+        let is_windows = self.windows_version > 0;
+        let would_change_network = !has_same_network && !self.vm.is_template;
+        if is_windows || would_change_network {
             return None;
         }
 
         // There is no password to hash, so the salt is unused.
-        let mut cloud_init =
-            CloudInit::new(&self.vm.summary.name.parse().ok()?, &options, None, 0).ok()?;
+        let salt = 0;
+        let name = self.vm.summary.name.parse().ok()?;
+        let mut cloud_init = CloudInit::new(&name, &options, None, salt).ok()?;
         settings.take_with("cipassword", |hash| cloud_init.set_password_hash(hash));
         Some(cloud_init)
     }

@@ -61,9 +61,11 @@ impl Translation {
     }
 
     fn take_display(&mut self, has_primary_gpu: bool) {
+        const WINDOWS_XP: u32 = 5;
+
         let default = match self.windows_version {
             _ if has_primary_gpu && self.config.get("vga").is_none() => "none",
-            5 => "cirrus",
+            WINDOWS_XP => "cirrus",
             _ => "std",
         };
         let mut vga = self.take_properties("vga", "type");
@@ -104,6 +106,7 @@ impl Translation {
             let settings = &mut self.vm.platform.settings;
             if host != "spice" {
                 self.vm.summary.devices.insert(key.clone(), printable(host));
+                // All USB devices have the address of the controller that they share.
                 let address = self.chipset.slot(1, 27);
                 self.vm.devices.push(ForeignDevice {
                     key,

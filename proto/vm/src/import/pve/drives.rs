@@ -23,7 +23,8 @@ impl Translation {
                 let Some(place) = self.drive_port(bus.into(), number) else { continue };
                 let mut drive = self.take_properties(&key, "file");
                 let volume = drive.take_volume();
-                if drive.take("media").as_deref() != Some("cdrom") || !place.bus.has_ports() {
+                let is_cdrom = drive.take("media").as_deref() == Some("cdrom");
+                if !is_cdrom || !place.bus.has_ports() {
                     self.add_disk(key, &volume, place, drive);
                     continue;
                 }
@@ -46,6 +47,7 @@ impl Translation {
         let name = self.take("scsihw").unwrap_or_else(|| "lsi".to_owned());
         let last_port = self.config.numbered("scsi").last().map(|(number, _)| *number);
         let controller = match (name.parse().unwrap_or(ScsiController::Lsi), last_port) {
+            // LSI is replaced if it has no drives, or too few ports for them.
             (ScsiController::Lsi, None | Some(LSI_PORTS..)) => ScsiController::VirtioScsiPci,
             (controller, _) => controller,
         };
@@ -101,7 +103,9 @@ impl Translation {
         // can set the ID only through the serial number.
         if bus == DiskBus::Scsi {
             let id = format!("drive-{key}");
-            if let Some(serial) = serial.as_ref().filter(|_| self.version >= [10, 0]) {
+            if let Some(serial) = &serial
+                && self.version >= [10, 0]
+            {
                 self.vm.note(Difference::visible(&key, &id, OTHER_DISK_ID).replaced_by(serial));
             }
             serial.get_or_insert(id);

@@ -26,10 +26,12 @@ impl Chipset {
     pub(super) fn slot(self, bus: u8, slot: u8) -> PciAddress {
         match self {
             Self::I440fx => [bus, slot, 0],
+            // The root ports have the buses from 1 on, and the bridge has the next one.
             Self::Q35 => [ROOT_PORTS + 2 + bus, slot, 0],
         }
     }
 
+    /// The slot numbers here and below are those of `PCI.pm`.
     pub(super) fn nic(self, number: u8) -> PciAddress {
         if number < ON_FIRST_BUS { self.slot(0, 18 + number) } else { self.slot(1, number - 5) }
     }
@@ -105,6 +107,7 @@ impl Translation {
             if Properties::parse(&original.settings[&key], "host").take_flag("pcie") != Some(true) {
                 continue;
             }
+            // The controller at position N of the list provides bus N + 1.
             let mut bus = number + 1;
             if let Some(further) = number.checked_sub(ROOT_PORTS) {
                 let slot = 0x10 + further / 8;

@@ -43,13 +43,13 @@ pub struct PveSource {
 struct Translation {
     /// The settings that no step has taken yet.
     config: PveConfig,
-    /// The same for the volumes.
+    /// The size in bytes of each volume that no step has taken yet, by its key.
     sizes: BTreeMap<String, u64>,
     vm: ForeignVm,
     chipset: Chipset,
-    /// The version of the machine type.
+    /// The major and minor version of the machine type.
     version: [u32; 2],
-    /// The major version of Windows, or 0.
+    /// The major version of Windows (5 for XP, 6 for Vista), or 0 for another system.
     windows_version: u32,
 }
 

@@ -32,7 +32,8 @@ impl Translation {
         }
         self.take_machine(&os);
         self.vm.platform.kvm = self.take_flag("kvm").unwrap_or(true);
-        self.take_timers(os.starts_with("l2"));
+        let is_linux = os.starts_with("l2");
+        self.take_timers(is_linux);
         self.take_firmware();
         self.take_tpm();
         self.take_smbios();
@@ -69,8 +70,8 @@ impl Translation {
         };
         // Proxmox VE turns the ACPI hotplug of later versions off for these guests, because it would
         // rename `ens18` to `enp6s18` (`qemu_created_version_fixups`). libvirt has no such setting.
-        let is_older = created.is_none_or(|version| version < [6, 1]);
-        if name == "q35" && os == "l26" && is_older {
+        let predates_acpi_hotplug = created.is_none_or(|version| version < [6, 1]);
+        if name == "q35" && os == "l26" && predates_acpi_hotplug {
             self.vm.platform.machine = LAST_Q35_WITH_SLOT_NAMES.to_owned();
             let effect = "this version keeps the names of the guest's interfaces";
             let difference = Difference::minor("machine", name, effect);
@@ -79,12 +80,12 @@ impl Translation {
     }
 
     fn take_machine_quirks(&mut self, name: &str, mut machine: Properties) {
-        let sleeps_by_default =
-            self.version < [9, 2] || (self.version == [9, 2] && !name.contains("+pve1"));
-        let states = ["enable-s3", "enable-s4"]
+        let is_plain_9_2 = self.version == [9, 2] && !name.contains("+pve1");
+        let sleeps_by_default = self.version < [9, 2] || is_plain_9_2;
+        let sleep_states = ["enable-s3", "enable-s4"]
             .map(|key| machine.take_flag(key).unwrap_or(sleeps_by_default));
         let lacks_acpi = self.take_flag("acpi") == Some(false);
-        self.set_quirk(Quirk::Suspend, states.contains(&true));
+        self.set_quirk(Quirk::Suspend, sleep_states.contains(&true));
         self.set_quirk(Quirk::NoAcpi, lacks_acpi);
         self.set_quirk(Quirk::Vmport, true);
         self.set_quirk(Quirk::BootMenu, true);
@@ -217,7 +218,8 @@ impl Translation {
 
     fn default_hyperv(&self) -> HyperV {
         let is_uefi = self.vm.platform.firmware != Firmware::Bios;
-        if self.windows_version < 6 || (is_uefi && self.windows_version < 8) {
+        let first_enlightened_version = if is_uefi { 8 } else { 6 };
+        if self.windows_version < first_enlightened_version {
             return HyperV::default();
         }
         let mut hyperv = HyperV::of(&[Spinlocks, Vapic, Time, Reset, Vpindex, Runtime]);
@@ -259,8 +261,9 @@ impl Translation {
         settings.balloon = minimum != Some(ByteSize(0));
         settings.free_page_reporting = settings.balloon && self.version >= [6, 2];
         // `balloon: 1` was once a way to ask only for the statistics.
-        let sizes = ByteSize::mib(32)..platform.memory;
-        settings.min_memory = minimum.filter(|minimum| may_shrink && sizes.contains(minimum));
+        let valid_minimums = ByteSize::mib(32)..platform.memory;
+        settings.min_memory =
+            minimum.filter(|minimum| may_shrink && valid_minimums.contains(minimum));
         Ok(())
     }
 }

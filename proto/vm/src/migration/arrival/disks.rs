@@ -90,7 +90,8 @@ impl DiskPlanner<'_> {
         let has_same_id = disk.chain.volume.storage() == Some(storage);
         // A storage can have been removed, and added again under another ID.
         let has_same_root = disk.chain.volume.root() == usual_volume.root();
-        if (has_same_id || has_same_root) && self.host.sees_probe(storage) {
+        let is_same_storage = has_same_id || has_same_root;
+        if is_same_storage && self.host.sees_probe(storage) {
             if !has_same_id && self.offer.spec.failover.is_some() {
                 return Err(lease_move_error(&self.offer.spec.name));
             }
@@ -191,7 +192,8 @@ impl DiskPlanner<'_> {
         let volume = self.host.plan_host().new_volume(storage, &self.offer.spec.id, disk.index)?;
         let size = disk.chain.size;
         let Capacity { free, granularity } = self.host.capacity(&volume)?;
-        if self.offer.file_lengths.contains_key(&disk.index) {
+        let has_snapshots = self.offer.file_lengths.contains_key(&disk.index);
+        if has_snapshots {
             if self.is_mirrored(disk) {
                 fail!(
                     Refused,

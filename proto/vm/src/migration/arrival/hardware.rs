@@ -61,8 +61,8 @@ pub(super) fn localize_hardware(
 }
 
 fn check_settings(spec: &VmSpec) -> Result<()> {
-    let are_buses_supported = spec.disks.iter().all(|disk| disk.has_valid_settings());
-    if !are_buses_supported || spec.check_hardware().is_err() {
+    let are_disks_valid = spec.disks.iter().all(|disk| disk.has_valid_settings());
+    if !are_disks_valid || spec.check_hardware().is_err() {
         fail!(Refused, "{name} has settings that the target does not accept", name = spec.name);
     }
     Ok(())

@@ -45,8 +45,8 @@ pub fn localize_snapshot(
     }
 
     let running = localize_running_spec(host, vm, offered, source);
-    let memory = offered.snapshot.memory && running.is_some();
-    if offered.snapshot.memory && !memory {
+    let keeps_memory = offered.snapshot.memory && running.is_some();
+    if offered.snapshot.memory && !keeps_memory {
         warnings.push(format!(
             "the snapshot {name} loses its memory, which {node} cannot load: a rollback boots from \
              its disks",
@@ -54,8 +54,8 @@ pub fn localize_snapshot(
         ));
     }
 
-    let snapshot = Snapshot { memory, problem: None, ..offered.snapshot.clone() };
-    Ok((SnapshotOffer { snapshot, spec, running: running.filter(|_| memory) }, warnings))
+    let snapshot = Snapshot { memory: keeps_memory, problem: None, ..offered.snapshot.clone() };
+    Ok((SnapshotOffer { snapshot, spec, running: running.filter(|_| keeps_memory) }, warnings))
 }
 
 /// Returns the hardware into which this host can load a snapshot's memory, if it can.
@@ -110,7 +110,8 @@ fn localize_spec(host: &dyn ArrivalHost, vm: &VmSpec, recorded: &VmSpec) -> Resu
     Ok(spec)
 }
 
-/// Returns whether a guest sees no difference.
+/// Returns whether a guest sees no difference. The I/O threads, SPICE's port and the path of the
+/// UEFI variables depend on the host, and do not count.
 fn has_same_hardware(host: &dyn ArrivalHost, recorded: &VmSpec, localized: &VmSpec) -> bool {
     let mut platform = recorded.platform.clone();
     platform.choose_io_threads(host.plan_host().capabilities());

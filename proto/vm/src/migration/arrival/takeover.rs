@@ -67,9 +67,9 @@ pub fn plan_takeover(
     // The drives are empty during the checks, because a missing image would fail those.
     let recorded_cds: Vec<Option<FileRef>> = spec.cd_contents().map(Option::take).collect();
     warnings.extend(check_hardware(host, &mut spec)?);
-    for (cd, recorded) in spec.cd_contents().zip(recorded_cds) {
-        let Some(recorded) = recorded else { continue };
-        *cd = find_cd_image(plan_host, &recorded.label()).map(|image| image.file);
+    for (cd, recorded_cd) in spec.cd_contents().zip(recorded_cds) {
+        let Some(recorded_cd) = recorded_cd else { continue };
+        *cd = find_cd_image(plan_host, &recorded_cd.label()).map(|image| image.file);
         if cd.is_none() {
             warnings.push("this node lacks the VM's CD image, so the drive is empty".to_owned());
         }
@@ -201,7 +201,8 @@ fn fit_unset_mtu(host: &dyn PlanHost, nic: &mut Nic) -> Option<String> {
 
 fn can_connect(host: &dyn PlanHost, nic: &Nic) -> bool {
     let Ok(bridge) = bridge_of(host, nic) else { return false };
-    (nic.tag.is_none() || bridge.is_vlan_aware) && nic.mtu.unwrap_or(DEFAULT_MTU) <= bridge.mtu
+    let allows_tag = nic.tag.is_none() || bridge.is_vlan_aware;
+    allows_tag && nic.mtu.unwrap_or(DEFAULT_MTU) <= bridge.mtu
 }
 
 /// Runs a migration's checks of the hardware, and returns their warnings.
