@@ -56,15 +56,14 @@ pub fn worker_main() -> io::Result<()> {
 fn grace_period(input: &WorkerInput) -> Duration {
     // A request that writes nothing has nothing to undo. The dry run of a migration does write: it
     // puts probe files on the storages, which it has to remove.
-    let is_read_only = input.request.is_read_only()
-        || (input.context.is_dry_run && !input.request.begins_migration());
-    if is_read_only {
+    let is_dry_run_without_probes = input.context.is_dry_run && !input.request.begins_migration();
+    if input.request.is_read_only() || is_dry_run_without_probes {
         return Duration::ZERO;
     }
     match input.request {
         // Ending the process could kill qemu-img while it rewrites the tables of a qcow2 disk.
         VmRequest::ChangeSnapshots(..) => SNAPSHOT_TIMEOUT,
-        // Its successor continues from any step.
+        // The next supervisor continues from any step.
         VmRequest::Failover(FailoverRequest::Supervise(_)) => Duration::ZERO,
         _ => UNDO_TIMEOUT,
     }

@@ -40,7 +40,12 @@ pub(crate) fn send(
     let containers = Containers::new(worker)?;
     let (record, lock) = containers.lock(&departure.vm, LockMode::Shared)?;
     // The lock keeps the container from starting, which a dry run must not do for long.
-    let lock = (!worker.context.is_dry_run).then_some(lock);
+    let lock = if worker.context.is_dry_run {
+        drop(lock);
+        None
+    } else {
+        Some(lock)
+    };
 
     let spec = &record.spec;
     let offer = ContainerOffer {
@@ -126,7 +131,9 @@ fn transfer(containers: &Containers<'_>, link: &Link, offer: &ContainerOffer) ->
     link.send(&Message::Start(StateFiles::default()));
     expect_report(link.receive()?, MigrationPhase::Receiving)?;
 
-    let total = offer.used_bytes.saturating_mul(offer.snapshots.len() as u64 + 1);
+    // The total is an estimate: each snapshot counts as much as the current files.
+    let tree_count = offer.snapshots.len() as u64 + 1;
+    let total = offer.used_bytes.saturating_mul(tree_count);
     let mut done = 0;
 
     for snapshot in &offer.snapshots {

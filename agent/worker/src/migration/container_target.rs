@@ -80,7 +80,8 @@ fn plan_and_check(
 ) -> Result<(Option<Plan>, MigrationChecks)> {
     containers.worker.policy.check_containers_allowed()?;
     let names: BTreeSet<_> = offer.snapshots.iter().map(|snapshot| &snapshot.name).collect();
-    if offer.format > NEWEST_FORMAT || names.len() != offer.snapshots.len().min(SNAPSHOTS_MAX) {
+    let expected_unique_names = offer.snapshots.len().min(SNAPSHOTS_MAX);
+    if offer.format > NEWEST_FORMAT || names.len() != expected_unique_names {
         fail!(
             Failed,
             "the other node has sent an unexpected message: upgrade both nodes to the same version"

@@ -109,11 +109,13 @@ impl Side<'_> {
     fn spec_on_shared_storages(&self, spec: &VmSpec) -> VmSpec {
         let shared_storages = &self.journal.shared;
         let mut shared_spec = spec.clone();
-        // The target can know the storage of such a disk under another ID.
+        // Disks are not chosen by their storage, which the target can know under another ID.
         shared_spec.disks.retain(|disk| !self.journal.copied.contains(&disk.index));
         for cd in shared_spec.cd_contents() {
             cd.take_if(|image| {
-                image.dir.storage.as_ref().is_none_or(|id| !shared_storages.contains(id))
+                let storage = image.dir.storage.as_ref();
+                let is_shared = storage.is_some_and(|id| shared_storages.contains(id));
+                !is_shared
             });
         }
         shared_spec

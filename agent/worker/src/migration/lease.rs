@@ -50,7 +50,8 @@ pub(super) fn check_arrival(
             "its disks would be copied, and its lease covers only their current storage"
         );
     }
-    check_spec(&worker.state, None, spec, Some(true))?;
+    let stores_secrets = Some(true);
+    check_spec(&worker.state, None, spec, stores_secrets)?;
     let Some(dir) = storage_of(spec) else { return Ok(None) };
     check_storage(worker, dir)?;
     let Some(lockspace) = Lockspace::open(dir)? else {
@@ -93,9 +94,10 @@ pub(super) fn join_for_arrival(worker: &Worker, spec: &VmSpec) -> Result<Option<
 }
 
 impl Side<'_> {
-    fn lease(&self, wait: Duration) -> Result<Option<Lease>> {
+    /// Opens the VM's lease. Returns `None` unless the VM has failover and a lockspace.
+    fn lease(&self, lock_timeout: Duration) -> Result<Option<Lease>> {
         let Some(spec) = self.read_spec()? else { return Ok(None) };
-        Lease::of_vm(&self.worker.state, &spec, wait)
+        Lease::of_vm(&self.worker.state, &spec, lock_timeout)
     }
 
     /// Commits the migration of a protected VM on its storage. After an error,
@@ -121,7 +123,11 @@ impl Side<'_> {
         match lease.record()? {
             Some(record) if record.protection == Protection::Off => Ok(false),
             Some(record) if !record.names(&lease.host) => Ok(true),
-            Some(record) => lease.write(&record.successor()).map(|()| false),
+            Some(record) => {
+                // Writing the next version, with the same contents, makes a pending commit fail.
+                lease.write(&record.successor())?;
+                Ok(false)
+            }
             None => Ok(false),
         }
     }
@@ -129,10 +135,11 @@ impl Side<'_> {
     /// Releases the source's lease, once its QEMU is gone. The supervisor repeats what this leaves.
     pub(super) fn release_lease(&self) -> Result<()> {
         let lease = match self.lease(RELEASE_TIMEOUT) {
+            Ok(Some(lease)) => lease,
+            Ok(None) => return Ok(()),
             Err(error) if error.kind == VmErrorKind::Busy => return Ok(()),
-            lease => lease?,
+            Err(error) => return Err(error),
         };
-        let Some(lease) = lease else { return Ok(()) };
         let deadline = Instant::now() + RELEASE_TIMEOUT;
         if lease.own_record()?.is_none() {
             while lease.release()? != Progress::Done && Instant::now() < deadline {

@@ -87,7 +87,7 @@ impl Side<'_> {
             self.store(Some(MigrationPhase::Released))?;
         }
         // A source that was interrupted in `Sending` must otherwise abort, even if the target is
-        // `Ready`. So its phase is ignored until the source has left `Sending`.
+        // `Ready`. So the target's phase is ignored until the source has left `Sending`.
         let recovery_result = advance(self, HandoverInput::Interrupted);
         let has_yet_to_abort = self.phase() == Some(MigrationPhase::Sending);
         match input {

@@ -159,7 +159,8 @@ impl<'a> Side<'a> {
     pub(super) fn record_ownership(&self) -> Result<Option<VmSpec>> {
         let record = self.worker.state.read(self.vm())?;
         let Some(Record { spec: Some(spec), qemu_user, .. }) = record else { return Ok(None) };
-        // A source that keeps the VM after all has withdrawn them, and the owner records list them.
+        // A source that keeps the VM after all has withdrawn its snapshots from libvirt. They go
+        // back first, because the owner records list them.
         record_staged(self.worker, &spec.id)?;
         let authority =
             if self.is_decided_by_operator { Authority::Operator } else { Authority::Handover };

@@ -29,9 +29,12 @@ pub(super) fn add_to_offer(worker: &Worker, offer: &mut Offer) -> Result<()> {
         let saved: Option<SavedVm> =
             worker.state.read_json(id, &SavedVm::extension(&entry.snapshot))?;
         // A snapshot that cannot be rolled back to still moves, so that it can be removed there.
-        let spec = saved.map(|saved| saved.spec).filter(|spec| rolled_back_spec(vm, spec).is_ok());
-        let running = running_hardware(&entry.xml, spec.as_ref().unwrap_or(vm))?;
-        let spec = spec.map(|spec| spec.without_secrets());
+        let restorable_spec = match saved {
+            Some(saved) if rolled_back_spec(vm, &saved.spec).is_ok() => Some(saved.spec),
+            _ => None,
+        };
+        let running = running_hardware(&entry.xml, restorable_spec.as_ref().unwrap_or(vm))?;
+        let spec = restorable_spec.map(|spec| spec.without_secrets());
         offer.snapshots.push(SnapshotOffer { snapshot: entry.snapshot, spec, running });
     }
     offer.current_snapshot = worker.hypervisor.current_snapshot(id)?;
@@ -39,6 +42,7 @@ pub(super) fn add_to_offer(worker: &Worker, offer: &mut Offer) -> Result<()> {
     Ok(())
 }
 
+/// Returns the file length in bytes of each disk whose image has snapshots, by the disk's index.
 fn file_lengths(worker: &Worker, vm: &VmSpec) -> Result<BTreeMap<u8, u64>> {
     let editor = DiskEditor::new(worker, &vm.id)?;
     let mut lengths = BTreeMap::new();

@@ -180,6 +180,7 @@ impl Reservation {
         write_record(worker, spec, qemu_user)?;
         // From now on, the source's record counts as outdated here. So this host is not locked out
         // if an operator keeps its copy while the storage cannot be written.
+        // Generation 0 is the default of a VM for which the source has stored none.
         let generation = if offer.generation == 0 { 0 } else { u64::from(offer.generation) + 1 };
         let local = LocalOwnership { generation, stores_secrets: offer.stores_secrets };
         local.write(&worker.state, &spec.id)
@@ -246,8 +247,9 @@ fn check_no_conflict(worker: &Worker, offer: &Offer, spec: &VmSpec) -> Result<()
     }
     if let Some((id, _)) = domains.iter().find(|(_, other)| other.eq_ignore_ascii_case(name)) {
         let node = &worker.context.node;
-        let other = worker.state.read_spec(id)?;
-        if other.is_none_or(|other| other.name.eq_ignore_ascii_case(name)) {
+        let other_spec = worker.state.read_spec(id)?;
+        let was_renamed = other_spec.is_some_and(|other| !other.name.eq_ignore_ascii_case(name));
+        if !was_renamed {
             fail!(
                 Exists,
                 "{node} already has another VM named {name}: rename one of them, or choose another \

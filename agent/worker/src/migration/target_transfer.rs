@@ -141,6 +141,7 @@ impl<'a> Transfer<'a> {
 
     /// Receives an idle disk through qemu-nbd, and syncs it.
     fn receive_idle_disk(&self, disk: &Disk) -> Result<()> {
+        // The offer has a file length for each image with snapshots, which arrives as a whole file.
         let file_length = self.offer.file_lengths.get(&disk.index);
         let layers = match file_length {
             Some(length) => vec![whole_file::open_destination(disk, *length)?],

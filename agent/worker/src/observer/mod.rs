@@ -65,6 +65,7 @@ pub fn observer_main() -> io::Result<()> {
     let state = StateDir(state_dir(&allowlist_path));
     let mut observer = Observer { state, watched: WatchList::new(), vms: BTreeMap::new() };
 
+    // All times here, such as `now` and `scan_at`, are durations since `start`.
     let start = Instant::now();
     let mut scan_at = SCAN_INTERVAL_MIN;
     let mut scan_interval = SCAN_INTERVAL_MIN;
@@ -132,8 +133,8 @@ impl Observer {
             let has_ports = !ports.is_empty();
             for port in ports {
                 let Some(device) = find_device(&interfaces, &port.device) else { continue };
-                let tap = old_taps.remove(&device.ifindex());
-                let tap = tap.or_else(|| open_tap(&port, device, &watched.hints, now));
+                let already_open = old_taps.remove(&device.ifindex());
+                let tap = already_open.or_else(|| open_tap(&port, device, &watched.hints, now));
                 let Some(mut tap) = tap else { continue };
                 tap.tracker.set_search_space(vm.fixed_addresses(), subnets(&interfaces, &port));
                 vm.taps.push((device.ifindex(), tap));

@@ -94,7 +94,8 @@ fn adopt_locked(worker: &Worker, id: &VmId) -> Result<VmDetails> {
 
     // This precedes the commit, because a recovery would not set it.
     if old.is_none() {
-        set_stores_secrets(&worker.state, id, true)?;
+        let stores_secrets = true;
+        set_stores_secrets(&worker.state, id, stores_secrets)?;
     }
 
     // Another host may own the disks, as after `virsh migrate`. It must keep them if libvirt refuses
@@ -106,7 +107,8 @@ fn adopt_locked(worker: &Worker, id: &VmId) -> Result<VmDetails> {
 }
 
 fn find_differences(worker: &Worker, old_xml: &str, spec: &VmSpec) -> Result<Vec<Difference>> {
-    // A VM of 0.3 leaves its built-in devices to libvirt, which places them as it has before.
+    // A spec without PCI addresses, as release 0.3 wrote it, leaves its built-in devices to
+    // libvirt, which places them as it has before.
     let mut placed = spec.clone();
     let settings = &mut placed.platform.settings;
     if settings.pci_addresses.0.is_empty() && settings.pci_controllers.0.is_empty() {

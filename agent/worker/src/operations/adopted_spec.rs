@@ -40,6 +40,8 @@ pub(super) fn derive_spec(
         Some(old) if has_cloud_init_disk => old.cloud_init.clone(),
         _ => None,
     };
+    // A VM with failover has no autostart in libvirt, so only its old spec has its `onboot`.
+    let is_onboot_with_failover = old.is_some_and(|old| old.failover.is_some() && old.onboot);
 
     let mut spec = VmSpec {
         id: id.clone(),
@@ -55,7 +57,7 @@ pub(super) fn derive_spec(
         cd_port: None,
         further_cds: Vec::new(),
         boot: Vec::new(),
-        onboot: state.autostart || old.is_some_and(|old| old.failover.is_some() && old.onboot),
+        onboot: state.autostart || is_onboot_with_failover,
         startup: old.map(|old| old.startup).unwrap_or_default(),
         failover: old.and_then(|old| old.failover.clone()),
         protection: old.is_some_and(|old| old.protection),

@@ -97,9 +97,8 @@ fn find_bases(worker: &Worker, id: &VmId, top: &FileRef, drive: &Drive) -> Resul
     }
 
     let mut pairs = drive.bases.iter().zip(&bases);
-    if drive.bases.len() > bases.len()
-        || pairs.any(|((listed, _), base)| *listed != base.file.path())
-    {
+    let paths_differ = pairs.any(|((listed_path, _), base)| *listed_path != base.file.path());
+    if drive.bases.len() > bases.len() || paths_differ {
         fail!(
             Refused,
             "{} names other backing files than the VM's definition: correct it with `qemu-img \
@@ -111,9 +110,9 @@ fn find_bases(worker: &Worker, id: &VmId, top: &FileRef, drive: &Drive) -> Resul
 }
 
 /// Refuses a backing file to which another managed VM would write. That corrupts the overlay.
-fn check_not_writable(worker: &Worker, base: &FileRef, user: &VmId) -> Result<()> {
+fn check_not_writable(worker: &Worker, base: &FileRef, adopted_vm: &VmId) -> Result<()> {
     let volume = Volume::File(base.clone()).id();
-    for id in worker.state.list(RECORD_EXTENSION)?.iter().filter(|id| *id != user) {
+    for id in worker.state.list(RECORD_EXTENSION)?.iter().filter(|id| *id != adopted_vm) {
         if let Some(spec) = worker.state.read_spec(id)?
             && !spec.template
             && spec.disk_on(&volume).is_some()
@@ -144,7 +143,8 @@ fn locate_volume(worker: &Worker, Drive { path, format, .. }: &Drive) -> Result<
             "{path} is the RBD image of another VM, or is missing: detach it with virsh"
         );
     }
-    if !path.starts_with("/dev/") || path.starts_with("/dev/shm/") {
+    let is_device = path.starts_with("/dev/") && !path.starts_with("/dev/shm/");
+    if !is_device {
         return locate_file(worker, path, StorageUse::Disks).map(Volume::File);
     }
     match path.strip_prefix("/dev/zvol/").and_then(|name| name.rsplit_once('/')) {

@@ -241,8 +241,8 @@ fn changed_media<'d>(
     let mut media = Vec::new();
     for (&index, drive) in live.iter().flat_map(|live| &live.cds) {
         let Some(port) = drive.port() else { continue };
-        let cd = configured.iter().find(|cd| cd.index == index).cloned();
-        let cd = cd.unwrap_or(CdDrive { index, image: None, port });
+        let in_spec = configured.iter().find(|cd| cd.index == index).cloned();
+        let cd = in_spec.unwrap_or(CdDrive { index, image: None, port });
         if names.contains(&cd.name().as_str()) {
             media.push((cd, drive));
         }
@@ -383,17 +383,17 @@ fn change_media(worker: &Worker, spec: &VmSpec, live: &Domain, changes: &VmChang
     }
     expected.sources.extend(media.iter().filter_map(|(cd, _)| Some(cd.image.as_ref()?.path())));
 
-    let mut changed = 0;
+    let mut changed_count = 0;
     let inserted = media.iter().try_for_each(|(cd, drive)| {
         set_medium(worker, &spec.id, drive, cd.image.as_ref())?;
-        changed += 1;
+        changed_count += 1;
         Ok(())
     });
     // Only after the last change are all the old images closed.
     let result = inserted.and_then(|()| check_open_files(worker.system.as_ref(), spec, &expected));
     if let Err(error) = &result {
         warn!(vm = %spec.id, %error, "ejecting the new CDs again");
-        for (_, drive) in &media[..changed] {
+        for (_, drive) in &media[..changed_count] {
             set_medium(worker, &spec.id, drive, None)?;
         }
     }

@@ -112,16 +112,16 @@ fn copy_disk(worker: &Worker, export: &Export<'_>, original: &Disk, copy: &Disk)
             let copying = scope
                 .spawn(|| qemu_img.copy_export(stream.into(), &name, &layers, CacheMode::of(copy)));
             // The source would pause if the space ran out, so the clone gives up before that.
-            let mut has_space = Ok(());
-            while !copying.is_finished() && has_space.is_ok() {
+            let mut space_check = Ok(());
+            while !copying.is_finished() && space_check.is_ok() {
                 thread::sleep(CHECK_INTERVAL);
-                has_space = export.check_scratch_space();
+                space_check = export.check_scratch_space();
             }
-            if has_space.is_err() {
+            if space_check.is_err() {
                 worker.channel.cancel();
             }
             let copied = copying.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            has_space.and(copied)
+            space_check.and(copied)
         })
     })?;
     layers[0].sync()

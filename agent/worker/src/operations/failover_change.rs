@@ -41,8 +41,11 @@ pub(super) fn check(worker: &Worker, vm: &Vm, plan: &mut Plan, changes: &VmChang
     }
 
     let dir = lease_storage(&plan.spec)?;
-    let new_timeouts = check_storage(worker, dir)?;
-    let timeouts = Lockspace::open(dir)?.map_or(new_timeouts, |lockspace| lockspace.timeouts);
+    let timeouts_if_created = check_storage(worker, dir)?;
+    let timeouts = match Lockspace::open(dir)? {
+        Some(lockspace) => lockspace.timeouts,
+        None => timeouts_if_created,
+    };
     plan.warnings.push(format!(
         "if {storage} does not answer for {seconds} s, {name} is killed, and starts again when the \
          storage returns: run `peerage failover disarm` before planned work on it",

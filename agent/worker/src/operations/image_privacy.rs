@@ -21,7 +21,7 @@ const PUBLIC_MODE: u32 = 0o644;
 
 /// Returns the user of this host's QEMU, if it has one.
 pub(super) fn local_qemu_user(worker: &Worker) -> Option<QemuUser> {
-    // Without it, an image belongs to root until a VM gets it.
+    // Without such a user, an image belongs to root until a VM gets it.
     Host::new(worker).ok().map(|host| host.capabilities.qemu_user)
 }
 
@@ -49,7 +49,8 @@ fn is_public(file: &FileRef) -> Result<bool> {
     Ok(metadata.uid() == geteuid().as_raw() && metadata.mode() & 0o777 == PUBLIC_MODE)
 }
 
-/// Makes an image private, unless that could take it from a running VM.
+/// Makes an image private, unless that could take it from a running VM. Returns whether it did.
+/// A *claim* is a file on the storage in which one VM lists the images that it uses.
 fn protect_image(worker: &Worker, storage: &str, file: &FileRef, name: &ImageName) -> Result<bool> {
     let qemu_user = if name.is_rootfs() { None } else { local_qemu_user(worker) };
     let _lock = dependents::lock(&file.dir)?;
@@ -58,6 +59,7 @@ fn protect_image(worker: &Worker, storage: &str, file: &FileRef, name: &ImageNam
             continue;
         }
         let Some(qemu_user) = qemu_user else { return Ok(false) };
+        // A VM on another node keeps its access only if its QEMU runs as the same user.
         if claim.node != worker.context.node
             && disk_owner(worker, storage, &claim_file)? != Some(qemu_user.uid)
         {

@@ -63,7 +63,8 @@ pub(super) fn check(
     let host = Host::new(worker)?.replacing(Some(&old));
     let mut plan = plan_disk_move(&host, &old, request)?;
 
-    check_spec(&worker.state, Some(&old), &plan.spec, Some(true))?;
+    let stores_secrets = Some(true);
+    check_spec(&worker.state, Some(&old), &plan.spec, stores_secrets)?;
     let disk = &old.disks[position];
     let volume = &plan.spec.disks[position].chain.volume;
     let method = choose_method(worker, vm, disk, volume)?;

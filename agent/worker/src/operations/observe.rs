@@ -128,7 +128,8 @@ fn check_container_disks(worker: &Worker, location: &str) -> Result<Vec<DiskFaul
         // Work and migrations create and delete the files themselves.
         let current = Record::read(&worker.state, &spec.id)?;
         let is_at_rest = record.work.is_none()
-            && current.is_some_and(|now| now.work.is_none() && now.spec.root == spec.root);
+            && current
+                .is_some_and(|current| current.work.is_none() && current.spec.root == spec.root);
         if is_at_rest && migration_journal::find_lock(&worker.state, &spec.id)?.is_none() {
             let disk = "disk0";
             let message = format!("the disk {disk} is missing or unavailable: {why}");
@@ -151,14 +152,14 @@ fn check_disk(worker: &Worker, disk: &Disk) -> Result<()> {
     let bases = disk.chain.bases.iter().map(|base| Volume::File(base.file.clone()));
     for volume in [disk.chain.volume.clone()].into_iter().chain(bases) {
         let path = volume.path();
-        // This saves one program for each volume.
-        let is_present = match &volume {
+        // A shortcut that saves running one program for each volume. `false` means "ask the driver".
+        let is_known_present = match &volume {
             Volume::File(_) => false,
             Volume::Logical(_) => Path::new(&path).exists(),
             Volume::Zvol(zvol) => Path::new(&path).exists() && zfs::check_pool(zvol).is_ok(),
             Volume::Rbd(image) => Rbd::new(image)?.is_listed()?,
         };
-        if !is_present && !worker.driver(&volume).exists()? {
+        if !is_known_present && !worker.driver(&volume).exists()? {
             fail!(NotFound, "{path} does not exist");
         }
     }

@@ -94,8 +94,8 @@ fn is_unchanged(worker: &Worker, vm: &Vm, state: &DomainState, original: &str) -
         return Ok(false);
     }
 
-    let original = DomainState { xml: original.to_owned(), is_saved: false, ..state.clone() };
-    let mut spec = match derive_spec(worker, &current.id, &original, Some(current)) {
+    let original_state = DomainState { xml: original.to_owned(), is_saved: false, ..state.clone() };
+    let mut spec = match derive_spec(worker, &current.id, &original_state, Some(current)) {
         Ok(spec) => spec,
         Err(error) => {
             info!(vm = %current.id, %error, "the original definition no longer fits this host");

@@ -45,9 +45,11 @@ pub(crate) fn relocate(
         fail!(Refused, "the VM is running: stop it before you copy its disks");
     }
 
+    // If the domain already has a new path, an earlier request was interrupted after step 1.
     let sources = vm.defined.as_ref().map(|domain| domain.sources.clone()).unwrap_or_default();
-    let is_resumed = relocation.files.iter().any(|file| sources.contains(&file.new.path()));
-    if is_resumed {
+    let continues_earlier_move =
+        relocation.files.iter().any(|file| sources.contains(&file.new.path()));
+    if continues_earlier_move {
         vm.spec = relocation.spec.clone();
     }
     vm.check_unchanged(ExternalEdits::Refuse)?;

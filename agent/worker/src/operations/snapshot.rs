@@ -356,6 +356,7 @@ fn begin_rollback(
         worker.channel.report(format_args!("the later snapshot {later} is destroyed"));
     }
     let registered = libvirt_snapshots(worker, id)?;
+    // `discard` gets the snapshots that libvirt knows, and `foreign` the others.
     let (discard, foreign) = destroyed
         .into_iter()
         .partition(|later| registered.iter().any(|entry| entry.snapshot.name == *later));

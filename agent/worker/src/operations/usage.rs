@@ -42,7 +42,10 @@ fn container_usage(worker: &Worker, spec: &ContainerSpec, bridges: &[HostBridge]
         // The spec does not have the mount point of the image's storage.
         let current = locations::find_any(worker, &spec.root.storage)
             .and_then(|storage| locations::root_dir(worker, storage));
-        let dir = current.ok().filter(|current| current.root == dir.root).unwrap_or(dir);
+        let dir = match current {
+            Ok(current) if current.root == dir.root => current,
+            _ => dir,
+        };
         Some(dir.file(Location::IMAGE_MOUNT))
     } else {
         location.dir().map(|dir| dir.file(Location::SUBDIRECTORY))
@@ -105,6 +108,7 @@ fn spec_volumes(worker: &Worker, spec: &VmSpec) -> Vec<VolumeUsage> {
         volumes.push(VolumeUsage { size: Some(disk.chain.size), ..usage });
     }
     let is_on_rbd = spec.disks.iter().any(|disk| matches!(disk.chain.volume, Volume::Rbd(_)));
+    // The storage that has the lease of a VM with failover is in use too.
     if is_on_rbd && let Some(dir) = storage_of(spec) {
         volumes.push(file_usage(worker, &dir.file("failover")));
     }

@@ -58,7 +58,8 @@ pub(crate) fn check(worker: &Worker, group: &str, confirmed: &[VmId]) -> Result<
     Ok(report)
 }
 
-/// Returns the names of a VM's storages that have owner records, if there are any.
+/// Returns a VM's *group*: the comma-separated names of its storages that have owner records, if
+/// there are any.
 fn group_of(worker: &Worker, spec: &VmSpec) -> Option<String> {
     let mut storages = BTreeSet::new();
     for volume in spec.disks.iter().map(|disk| &disk.chain.volume) {
@@ -70,6 +71,7 @@ fn group_of(worker: &Worker, spec: &VmSpec) -> Option<String> {
     if storages.is_empty() { None } else { Some(storages.join(",")) }
 }
 
+/// Checks a VM, unless its stamp shows that nothing has changed since its last successful check.
 fn check_unless_unchanged(
     worker: &Worker,
     stamps: &mut Stamps,
@@ -93,8 +95,8 @@ fn check_unless_unchanged(
     }
 
     match rbd_clients::maintain(&spec.id, &spec.disks) {
-        Ok(is_lasting) => {
-            if is_lasting && let Some(stamp) = stamp {
+        Ok(is_blocklist_stable) => {
+            if is_blocklist_stable && let Some(stamp) = stamp {
                 stamp.store();
             }
         }
@@ -123,6 +125,7 @@ fn check_vm(
     let is_overridden = state.has(id, OVERRIDE)?;
     let is_stale_copy =
         confirmed.contains(id) && matches!(records.latest(), Some(LatestRecord::Copy(_)));
+    let may_reclaim = is_overridden || is_stale_copy;
     let problem = match ownership {
         Ownership::Owned => match records.error {
             // An unavailable storage has notices of its own.
@@ -133,7 +136,7 @@ fn check_vm(
             }
             None => None,
         },
-        _ if (is_overridden || is_stale_copy) && has_all_volumes(worker, spec)? => {
+        _ if may_reclaim && has_all_volumes(worker, spec)? => {
             acquire(worker, spec, Authority::Operator)?;
             None
         }

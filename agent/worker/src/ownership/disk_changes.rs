@@ -2,7 +2,7 @@
 //! disk and before an old one is deleted. A takeover from an older record would start the VM without a
 //! disk, or from a volume that it has left.
 
-use peerage_guest::vm::VmErrorKind;
+use peerage_guest::vm::{VmError, VmErrorKind};
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 use tracing::warn;
@@ -21,14 +21,11 @@ pub(crate) fn record_disks(worker: &Worker, spec: &VmSpec, former: &VmSpec) -> R
     if spec.has_same_disks(former) {
         return Ok(());
     }
-    let Err(error) = publish(worker, spec).and_then(|()| leave_locations(worker, spec, former))
-    else {
-        return Ok(());
-    };
+    let updated = publish(worker, spec).and_then(|()| leave_locations(worker, spec, former));
+    let Err(error) = updated else { return Ok(()) };
 
-    let is_way_out = !spec.gains_disk_over(former)
-        && (error.kind == VmErrorKind::Refused
-            || former.disks.iter().any(|disk| space::is_full(worker, &disk.chain.volume)));
+    let is_mere_removal = !spec.gains_disk_over(former);
+    let is_way_out = is_mere_removal && is_unavailable_or_full(worker, former, &error);
     if is_way_out || all_records_agree(worker, spec, former) {
         worker.channel.warn_of_error(&spec.id, &error);
         return Ok(());
@@ -36,6 +33,12 @@ pub(crate) fn record_disks(worker: &Worker, spec: &VmSpec, former: &VmSpec) -> R
     Err(error
         .kind
         .error(format_args!("the record beside the VM's disks cannot be updated: {error}")))
+}
+
+/// Returns whether `error` is that of an unavailable storage, or a storage of `spec` is full.
+fn is_unavailable_or_full(worker: &Worker, spec: &VmSpec, error: &VmError) -> bool {
+    error.kind == VmErrorKind::Refused
+        || spec.disks.iter().any(|disk| space::is_full(worker, &disk.chain.volume))
 }
 
 /// Checks that [`record_disks`] can succeed, by rewriting the records in the locations of both specs.

@@ -96,15 +96,15 @@ struct Pool {
 impl Pool {
     /// Reads the pools of these disks. Disks on other storages are left out.
     fn read_all<'d>(id: &VmId, disks: impl IntoIterator<Item = &'d Disk>) -> Result<Vec<Self>> {
-        let mut images = BTreeMap::<VolumeLocation, Vec<Rbd>>::new();
+        let mut images_by_pool = BTreeMap::<VolumeLocation, Vec<Rbd>>::new();
         for disk in disks {
             if let Volume::Rbd(image) = &disk.chain.volume {
-                images.entry(disk.volume_id().location).or_default().push(Rbd::new(image)?);
+                images_by_pool.entry(disk.volume_id().location).or_default().push(Rbd::new(image)?);
             }
         }
 
         let mut pools = Vec::new();
-        for images in images.into_values() {
+        for images in images_by_pool.into_values() {
             let object = vm_object(id);
             let keys = images[0].list_keys(&object)?;
             let clients = keys.iter().filter_map(|key| Client::parse(key)).collect();

@@ -27,8 +27,9 @@ pub(crate) struct Location {
 }
 
 impl Location {
-    /// Orders the locations by the age of their records. A spec copy of 0.3 has no generation, but
-    /// is newer than the last one in its location.
+    /// Returns the generation and the revision, which order the locations by the age of their
+    /// records. A spec copy of release 0.3 has no generation (it reads as 0), but is newer
+    /// than the last one in its location.
     fn rank(&self) -> (u64, u64) {
         let version = self.latest.as_ref().map(|latest| latest.contents().version());
         match (version, self.parts.last()) {
@@ -58,8 +59,9 @@ impl Location {
                 Err(error) => warn!(vm = %id, %error, "ignoring a damaged owner record"),
             }
         }
-        let copy = driver.read_spec_copy(id)?;
-        let copy: Option<OwnerRecord> = copy.and_then(|value| serde_json::from_value(value).ok());
+        let copy_json = driver.read_spec_copy(id)?;
+        let copy: Option<OwnerRecord> =
+            copy_json.and_then(|value| serde_json::from_value(value).ok());
 
         let latest = LatestRecord::choose(record, copy.clone());
         Ok(Some(Self { volume: volume.clone(), store, parts: names, copy, latest }))

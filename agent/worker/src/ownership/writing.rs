@@ -244,16 +244,16 @@ impl<'a> Draft<'a> {
     fn write_location(&self, location: &Location) -> Result<()> {
         let record = &self.record;
         let mut current_parts = self.write_parts(location)?;
-        let name = PartName::new(record.generation, parts::RECORD);
+        let record_name = PartName::new(record.generation, parts::RECORD);
         let has_current_record = match &location.latest {
             Some(LatestRecord::Record(stored)) => stored.is_current(record),
             _ => false,
         };
         let has_current_copy = location.copy.as_ref().is_some_and(|copy| copy.is_current(record));
         if self.rewrite == Rewrite::All || !has_current_record || !has_current_copy {
-            self.replace_record(location, &name)?;
+            self.replace_record(location, &record_name)?;
         }
-        current_parts.push(name);
+        current_parts.push(record_name);
 
         for name in &location.parts {
             if name.generation <= record.generation && !current_parts.contains(name) {
@@ -271,7 +271,9 @@ impl<'a> Draft<'a> {
             .write_spec_copy(self.id, &copy)
             .and_then(|()| location.store.write(name, &bytes, IfExists::Replace));
         let has_record = matches!(location.latest, Some(LatestRecord::Record(_)));
-        if replaced.is_ok() || !has_record || !space::is_full(self.worker, &location.volume) {
+        let must_free_space =
+            replaced.is_err() && has_record && space::is_full(self.worker, &location.volume);
+        if !must_free_space {
             return replaced;
         }
 

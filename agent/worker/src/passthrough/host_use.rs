@@ -48,7 +48,8 @@ impl HostUse {
                 uses.extend(places.into_iter().map(|place| (place, why.clone())));
             }
         }
-        // A mounted partition says more than the claim that it causes on its disk.
+        // `of_device` takes the first match, so partitions must precede their disk: a mounted
+        // partition says more than the claim that it causes on the disk.
         uses.reverse();
         Ok(Self(uses))
     }
@@ -123,6 +124,7 @@ struct DiskUsers {
 impl DiskUsers {
     fn read(root: &Path) -> Result<Self> {
         let mut mount_points = BTreeMap::new();
+        // In reverse, so that the first mount of a device is the one that stays in the map.
         for line in read_text(&root.join("proc/mounts")).unwrap_or_default().lines().rev() {
             let mut fields = line.split(' ');
             if let Some(name) = fields.next().and_then(|source| source.strip_prefix("/dev/"))
@@ -166,6 +168,7 @@ impl DiskUsers {
     /// Finds the uses that only the kernel knows: swap, ZFS, the other devices of a Btrfs, and
     /// mounts in other namespaces. Each makes an exclusive open fail (open(2), `O_EXCL`).
     fn describe_claim(&self, name: &str) -> Option<String> {
+        // sysfs writes a slash in a device's name as `!`.
         let path = self.dev.join(name.replace('!', "/"));
         let flags = OFlags::RDONLY | OFlags::EXCL | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let open = || rustix::fs::open(&path, flags, Mode::empty());

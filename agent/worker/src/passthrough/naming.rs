@@ -76,6 +76,7 @@ fn map_pci(
 
     let mut warnings = inventory.missing.clone();
     let together: Vec<PciSelector> = functions.iter().map(|function| function.address).collect();
+    // If the host lacks something, this check would only repeat that.
     if warnings.is_empty()
         && let Err(why) = inventory.check_assignable(name, &functions, &together)
     {

@@ -78,6 +78,7 @@ fn read_peripherals(root: &Path, host_use: &HostUse) -> Result<Vec<Peripheral>> 
 /// Returns `None` for a function that has just been removed.
 fn read_function(link: &Path, host_use: &HostUse) -> Option<Function> {
     let path = link.canonicalize().ok()?;
+    // The class code has three bytes: the class, the subclass and the programming interface.
     let [_, class, subclass, _] = read_hex(&path.join("class"))?.to_be_bytes();
     let address = PciSelector::try_from(file_name(link)).ok()?;
     Some(Function {

@@ -100,9 +100,11 @@ impl Watcher {
             return;
         }
 
-        let was_failing = self.retry_at.take().is_some();
-        if let Err(error) = self.reconcile(&current.0) {
-            if !was_failing || !is_retry_due {
+        self.retry_at = None;
+        let (mappings, _) = &current;
+        if let Err(error) = self.reconcile(mappings) {
+            // A retry follows a failure that has been logged already.
+            if !is_retry_due {
                 warn!(vm = %self.id, %error, "cannot attach all USB devices");
             }
             self.retry_at = Some(Instant::now() + RETRY_INTERVAL);

@@ -61,9 +61,9 @@ pub fn disarm_main() -> Result<()> {
 }
 
 fn run_with_timeout(work: impl FnOnce() -> Result<()> + Send + 'static) -> Result<()> {
-    let (done, has_ended) = mpsc::channel();
-    thread::spawn(move || done.send(work()));
-    match has_ended.recv_timeout(TIMEOUT) {
+    let (result_sender, result_receiver) = mpsc::channel();
+    thread::spawn(move || result_sender.send(work()));
+    match result_receiver.recv_timeout(TIMEOUT) {
         Ok(result) => result,
         Err(_) => fail!(Failed, "a storage with leases does not answer"),
     }
@@ -76,6 +76,7 @@ fn disarm(state: &StateDir, id: &VmId) -> Result<()> {
         && record.protection == Protection::Armed
         && !record.is_offered
     {
+        // A claim without a lease version leaves the VM disarmed.
         lease.write(&record.claimed(&lease.host, None))?;
     }
     Ok(())
@@ -101,7 +102,8 @@ fn leave_all(state: &StateDir) -> Result<()> {
             return Ok(());
         }
         for name in names {
-            lease::leave_if_unused(&name, false)?;
+            let stays_joined = false;
+            lease::leave_if_unused(&name, stays_joined)?;
         }
         thread::sleep(LEAVE_INTERVAL);
     }

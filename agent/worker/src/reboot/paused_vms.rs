@@ -57,8 +57,9 @@ pub(crate) fn save_foreign(state: &StateDir) -> Result<()> {
 /// Loads the memory that the shutdown of an earlier boot has saved.
 pub(crate) fn restore(worker: &Worker, id: &VmId) -> Result<()> {
     let path = worker.state.path(id, SAVED_BOOT);
-    let saved_in = optional(fs::read_to_string(&path).at(&path))?;
-    if saved_in.is_none_or(|boot| boot == boot_id()) {
+    let saved_boot_id = optional(fs::read_to_string(&path).at(&path))?;
+    let is_from_earlier_boot = saved_boot_id.is_some_and(|saved| saved != boot_id());
+    if !is_from_earlier_boot {
         return Ok(());
     }
 

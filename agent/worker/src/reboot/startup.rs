@@ -78,8 +78,9 @@ fn start_all(state: &StateDir) -> Result<()> {
     for (id, name) in domains {
         queue.push((startup_of(state, &id), name, id));
     }
-    queue.sort_by(|a, b| (a.0.rank(), &a.1).cmp(&(b.0.rank(), &b.1)));
+    queue.sort_by_cached_key(|(startup, name, _)| (startup.rank(), name.clone()));
 
+    // The `up` delay of the last VM that has started. It is waited out once, before the next start.
     let mut delay = Duration::ZERO;
     for (startup, name, id) in queue {
         if !is_due(&libvirt, &id) {
@@ -114,7 +115,11 @@ fn is_due(libvirt: &Libvirt, id: &VmId) -> bool {
         return false;
     }
     // The daemon may be restarting.
-    match libvirt.state(id).or_else(|_| wait_for_libvirt()?.0.state(id)) {
+    let lookup = libvirt.state(id).or_else(|_| {
+        let (reconnected, _domains) = wait_for_libvirt()?;
+        reconnected.state(id)
+    });
+    match lookup {
         Ok(state) => state.is_some_and(|state| state.autostart && state.live_xml.is_none()),
         Err(error) => {
             warn!(vm = %id, %error, "cannot read the domain");

@@ -61,7 +61,11 @@ pub(crate) fn pending_change(
 ) -> Result<Option<PendingChange>> {
     let Some(settings) = &spec.cloud_init else { return Ok(None) };
     let Some(live) = live else { return Ok(None) };
-    if !settings.was_changed() || (live.has_seed && has_revision(state, spec, settings)?) {
+    if !settings.was_changed() {
+        return Ok(None);
+    }
+    let runs_with_settings = live.has_seed && has_revision(state, spec, settings)?;
+    if runs_with_settings {
         return Ok(None);
     }
     Ok(Some(PendingChange {
@@ -71,6 +75,7 @@ pub(crate) fn pending_change(
     }))
 }
 
+/// Returns whether the stored seed was made from this revision of the settings.
 fn has_revision(state: &StateDir, spec: &VmSpec, settings: &CloudInit) -> Result<bool> {
     Ok(read(state, spec)?.is_some_and(|image| settings.is_revision_in_seed(&image, &spec.id)))
 }

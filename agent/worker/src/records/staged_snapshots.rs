@@ -73,8 +73,8 @@ pub(crate) fn in_order(mut waiting: Vec<Snapshot>, current: Option<&str>) -> Vec
         }
         ordered.push(snapshot);
     }
-    let current = ordered.iter().find(|snapshot| Some(snapshot.name.as_str()) == current);
-    ordered.extend(current.cloned());
+    let current_snapshot = ordered.iter().find(|snapshot| Some(snapshot.name.as_str()) == current);
+    ordered.extend(current_snapshot.cloned());
     ordered
 }
 

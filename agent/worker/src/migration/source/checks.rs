@@ -190,6 +190,7 @@ pub(super) fn check_disks_can_be_deleted(
     let disks = spec.disks.iter().filter(|disk| disks_to_copy.contains(&disk.index));
     for disk in disks.clone().filter(|disk| disk.capabilities().snapshots.is_by_storage()) {
         if is_in_a_snapshot(worker, &spec.id, &[disk])? {
+            // This refuses the disk: snapshots that its storage keeps cannot leave that storage.
             disk.check_snapshots_fit(&disk.chain.volume)?;
         }
         snapshots::check_volume_deletable(worker, disk)?;

@@ -88,6 +88,7 @@ pub(crate) fn send(
     let transfer = Transfer { worker, link: &link, offer: &offer, sockets: &sockets, domain_name };
     let mut transfer_result = transfer.run(&mut side);
     sockets.remove_dir();
+    // For a VM with failover, offering the lease is the commit. It can take effect despite an error.
     if transfer_result.is_ok()
         && let Err(cause) = side.offer_lease(lease_owner.as_ref())
         // If the storage cannot say, the VM stays paused, and a later worker asks again.

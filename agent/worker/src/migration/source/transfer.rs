@@ -87,7 +87,7 @@ impl Transfer<'_> {
             parameters.xml = xml_for_source(self.worker, &spec.id, &parameters.xml)?;
             parameters.is_live = tracks_memory_writes(self.worker, running_spec)?;
             self.listen_for_qemu()?;
-            // An abort gives them back.
+            // libvirt refuses to migrate a VM with snapshots. An abort gives their records back.
             staged_snapshots::withdraw(self.worker, &spec.id)?;
             let outcome = self.migrate_live(&parameters)?;
             cookie = Some(outcome.cookie);
@@ -167,8 +167,8 @@ impl Transfer<'_> {
     /// Waits while the target syncs its disks. Only a live migration has a timeout here, because
     /// its guest is paused in the meantime.
     fn wait_until_target_is_ready(&self) -> Result<()> {
-        let is_live = self.offer.running.is_some();
-        let message = if is_live {
+        let has_qemu = self.offer.running.is_some();
+        let message = if has_qemu {
             self.link.receive_within(REPORT_TIMEOUT)?
         } else {
             self.link.receive()?
@@ -221,6 +221,7 @@ fn send_idle_disk(worker: &Worker, offer: &Offer, disk: &Disk) -> Result<()> {
     drop(agent_end);
 
     let qemu_img = QemuImg::new(&worker.channel, &disk.name())?;
+    // The offer has a file length for each image with snapshots, which is copied as a whole file.
     let layers = if offer.file_lengths.contains_key(&disk.index) {
         vec![whole_file::open(worker, &disk.chain)?]
     } else {

@@ -17,6 +17,7 @@ use crate::storage::decoders;
 impl Unpacker<'_> {
     pub(super) fn read_tar(&self, input: &mut dyn Read, depth: usize) -> Result<()> {
         let damaged = |error: io::Error| self.damaged(error);
+        // The parser keeps a member's headers in memory, so they have a budget. Its data has none.
         let budget = Cell::new(TAR_HEADER_BYTES_MAX);
         let mut archive = tar::Archive::new(BudgetedReader { input, budget: &budget });
         for member in archive.entries().map_err(damaged)? {
@@ -53,7 +54,9 @@ impl Unpacker<'_> {
 
     pub(super) fn read_zip(&self, input: &mut dyn Read, depth: usize) -> Result<()> {
         let damaged = |error: rawzip::Error| self.damaged(error);
-        if self.is_spool_used.replace(true) {
+        // A zip archive has its directory at its end, so it is first copied to the one spool file.
+        let was_spool_used = self.is_spool_used.replace(true);
+        if was_spool_used {
             fail!(
                 Invalid,
                 "the file for {} has a zip archive within another: unpack it first",

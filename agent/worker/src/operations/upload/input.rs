@@ -16,7 +16,7 @@ pub(super) struct Input<'a> {
     /// What has been peeked at, and not read yet.
     head: Cursor<Vec<u8>>,
     frames: FrameReader,
-    length: u64,
+    bytes_read: u64,
     /// The hash for the expected checksum, if there is one.
     hash: Option<Context>,
 }
@@ -27,7 +27,13 @@ impl<'a> Input<'a> {
             .checksum
             .as_ref()
             .map(|checksum| Context::new(if checksum.is_sha512() { &SHA512 } else { &SHA256 }));
-        Self { order, head: Cursor::default(), frames: FrameReader::new(frames), length: 0, hash }
+        Self {
+            order,
+            head: Cursor::default(),
+            frames: FrameReader::new(frames),
+            bytes_read: 0,
+            hash,
+        }
     }
 
     /// Returns up to `length` of the first bytes, before any is read.
@@ -38,7 +44,7 @@ impl<'a> Input<'a> {
 
     /// Checks the size and the checksum, once everything has been read.
     pub(super) fn verify(self, image: &ImageRef) -> Result<()> {
-        let length = self.length;
+        let length = self.bytes_read;
         if let Some(size) = self.order.size
             && size != length
         {
@@ -63,7 +69,7 @@ impl<'a> Input<'a> {
 impl Read for Input<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.head.by_ref().chain(&mut self.frames).read(buffer)?;
-        self.length += length as u64;
+        self.bytes_read += length as u64;
         if let Some(hash) = &mut self.hash {
             hash.update(&buffer[..length]);
         }

@@ -97,7 +97,7 @@ impl<'a> Upload<'a> {
                 let formats = [ImageFormat::Qcow2, ImageFormat::Iso, ImageFormat::Rootfs];
                 let mut names = formats.into_iter().map(|format| name.stored_name(format));
                 let found =
-                    names.find_map(|name| Destination::new(worker, &order.storage, &name).ok());
+                    names.find_map(|stored| Destination::new(worker, &order.storage, &stored).ok());
                 found.ok_or(error)?
             }
             likely => likely?,
@@ -118,6 +118,7 @@ impl<'a> Upload<'a> {
     fn store(&self, staging: &mut Staging<'_>, frames: Receiver<Vec<u8>>) -> Result<Image> {
         let Self { worker, order, likely } = self;
         let output = staging.create(&likely.file)?;
+        // This file spools a zip archive, and is then emptied to take the result of a conversion.
         let spare = staging.create(&likely.file)?;
         let allows_local_downloads = worker.policy.vms.local_downloads;
         worker.channel.send(&VmEvent::Ready { allows_local_downloads });
@@ -250,7 +251,9 @@ impl<'a> Upload<'a> {
         let destination = Destination::new(worker, &order.storage, name)?;
         let Destination { image, file } = &destination;
         self.check_name(&destination)?;
-        if file.split().0 != partial.path.split().0 {
+        let (parent, file_name) = file.split();
+        let (partial_parent, _) = partial.path.split();
+        if parent != partial_parent {
             partial = self.copy_to_directory_of(staging, partial, &destination)?;
         }
         let sha256 = match sha256 {
@@ -262,12 +265,12 @@ impl<'a> Upload<'a> {
         let qemu_user = if name.is_rootfs() { None } else { local_qemu_user(worker) };
         files::make_image_private(&partial.file, qemu_user);
         // An SMB share cannot rename an open file, and sets its time when it is closed.
-        let Partial { path: partial, file: open_file } = partial;
+        let Partial { path: partial_path, file: open_file } = partial;
         drop(open_file);
         let details = Image {
             sha256: Some(sha256),
             source_checksum: order.checksum.clone(),
-            ..self.check_image(&partial, image)?
+            ..self.check_image(&partial_path, image)?
         };
 
         // Another upload may have taken the name meanwhile, or a VM may have begun to use the image
@@ -276,9 +279,9 @@ impl<'a> Upload<'a> {
         worker.channel.check_cancelled()?;
         self.check_name(&destination)?;
         image_files::write_checksum(file, &details)?;
-        let (parent, file_name) = file.split();
         let dir = files::open_dir(&file.dir, parent, IfMissing::Fail)?;
-        let rename = Replacement::in_dir(dir.as_fd(), file_name).temp_path(partial.split().1);
+        let (_, partial_name) = partial_path.split();
+        let rename = Replacement::in_dir(dir.as_fd(), file_name).temp_path(partial_name);
         rename.overwrite(order.replaces).durability(Durability::BestEffort).commit().at(image)?;
         Ok(details)
     }

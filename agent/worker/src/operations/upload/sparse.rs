@@ -97,6 +97,7 @@ impl<'a> SparseReader<'a> {
 
 impl Read for SparseReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        // After the last extent, an empty one at the end of the file marks where the last hole ends.
         let extent = self.extents.front().cloned().unwrap_or(self.size..self.size);
         let is_in_extent = extent.contains(&self.position);
         let boundary = if is_in_extent { extent.end } else { extent.start };

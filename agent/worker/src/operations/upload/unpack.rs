@@ -135,7 +135,8 @@ impl Unpacker<'_> {
         (&mut *input).take(HEADER_BYTES as u64).read_to_end(&mut header).map_err(damaged)?;
         let mut data = BufReader::with_capacity(BLOCK_BYTES, header.as_slice().chain(input));
 
-        let packing = Packing::of(&header).filter(|_| !self.workspace.order.is_verbatim);
+        let is_verbatim = self.workspace.order.is_verbatim;
+        let packing = if is_verbatim { None } else { Packing::of(&header) };
         let Some(packing) = packing else { return self.store(&header, &mut data, at) };
         if at.member.is_some_and(|name| !may_contain_disk(name)) {
             return self.skip(&mut data);
@@ -185,8 +186,10 @@ impl Unpacker<'_> {
 
         let extension = member_extension.or(FileName::new(&order.name).extension());
         let content = if order.is_verbatim {
+            // The length is not known yet, and only the format is needed.
             let inspected = inspect(&image.name(), header, 0);
-            Content::Native(inspected.map_err(|why| unusable(image, why))?.0)
+            let (format, ..) = inspected.map_err(|why| unusable(image, why))?;
+            Content::Native(format)
         } else {
             identify(header, extension).map_err(|why| unusable(image, why))?
         };
