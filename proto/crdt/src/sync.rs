@@ -364,11 +364,15 @@ pub fn push_targets(
     active_view: &ActiveView,
     rng: &mut impl Rng,
 ) -> (Vec<NodeId>, bool) {
-    match (active_view.is_partial, active_view.next) {
-        (false, _) => (others.to_vec(), false),
-        (true, Some(_)) => (active_view.gossip_targets(FANOUT, rng), true),
-        (true, None) => (active_view.members.sample(rng, FANOUT).copied().collect(), true),
-    }
+    let should_forward = active_view.is_partial;
+    let targets = if !active_view.is_partial {
+        others.to_vec()
+    } else if active_view.next.is_some() {
+        active_view.gossip_targets(FANOUT, rng)
+    } else {
+        active_view.members.sample(rng, FANOUT).copied().collect()
+    };
+    (targets, should_forward)
 }
 
 /// Returns the members to forward a change to along its writer's broadcast tree: this node's `children`

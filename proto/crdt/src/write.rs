@@ -317,7 +317,7 @@ impl Replica {
         &self,
         path: &Path,
         edit: Edit,
-        ChainLink { dot, previous_hash: before, commit }: ChainLink,
+        ChainLink { dot, previous_hash, commit }: ChainLink,
         actor: &Arc<Actor>,
         clock: &mut HybridClock,
         now: Now,
@@ -346,7 +346,8 @@ impl Replica {
         for dots in lists.chain([&mut removals_seen]).chain(&mut replaced_removals) {
             clamp_references(dots, dot);
         }
-        let takes_over = replaced_removals.filter(|replaced| *replaced != removals_seen);
+        // In a change, `None` stands for the same list as `removals_seen`.
+        let replaced_removals = replaced_removals.filter(|replaced| *replaced != removals_seen);
 
         let trial = edit.until_ms.map(|until_ms| {
             let fields = edit.set.keys().chain(&edit.unset);
@@ -358,7 +359,7 @@ impl Replica {
         SignedChange::unsigned(Change {
             datacenter: self.datacenter,
             dot,
-            before,
+            before: previous_hash,
             at,
             path: path.clone(),
             set: edit.set.into_iter().collect(),
@@ -367,7 +368,7 @@ impl Replica {
             remove: edit.remove,
             based_on,
             removals_seen,
-            takes_over,
+            takes_over: replaced_removals,
             commit,
             trial,
             actor: actor.clone(),
@@ -402,7 +403,8 @@ impl Replica {
         let document = self.document(path).unwrap_or(&empty);
         if let Some(expected) = edit.if_tag.take() {
             let found = self.document(path).map_or(ABSENT_TAG.to_owned(), Document::tag);
-            if found != expected && (expected != ABSENT_TAG || document.exists()) {
+            let is_absent_as_expected = expected == ABSENT_TAG && !document.exists();
+            if found != expected && !is_absent_as_expected {
                 return Err(WriteError::Changed { path: path.clone(), expected, found });
             }
         }

@@ -18,6 +18,10 @@ use peerage_types::sealing::is_sealed;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+/// The bounds of the option `next-id` that apply where it sets none.
+const DEFAULT_NEXT_ID_LOWER: i64 = 100;
+const DEFAULT_NEXT_ID_UPPER: i64 = 1_000_000;
+
 /// Returns a message for each reason why nodes could not use the document. A message never quotes a
 /// secret. Violations of the schema are not included.
 pub fn usability_problems(path: &str, fields: &Fields) -> Vec<String> {
@@ -88,6 +92,7 @@ fn check_storage(path: &str, fields: &Fields) -> Result<(), FieldProblem> {
     }
     parse::<Volume>(path, fields).map_or(Ok(()), |volume| volume.check())?;
     let Some(storage) = parse::<Storage>(path, fields) else { return Ok(()) };
+    // Only an error matters, so the name and the credentials path are placeholders.
     storage.layout("storage", Path::new("/credentials")).map(drop)
 }
 
@@ -109,12 +114,15 @@ fn check_matcher(path: &str, fields: &Fields) -> Result<(), FieldProblem> {
 
     let kinds = Vec::from_iter(EVENT_KINDS.iter().copied().chain(NoticeTopic::kinds()));
     for condition in items(fields, "match-field").filter_map(Value::as_str) {
-        let unknown = match condition.strip_prefix("exact:kind=") {
-            Some(named) => named.split(',').map(str::trim).find(|name| !kinds.contains(name)),
-            None => condition.strip_prefix("regex:kind=").filter(|_| {
-                Condition::try_from(condition.to_owned())
-                    .is_ok_and(|condition| !kinds.iter().any(|kind| condition.matches(kind)))
-            }),
+        let unknown = if let Some(names) = condition.strip_prefix("exact:kind=") {
+            names.split(',').map(str::trim).find(|name| !kinds.contains(name))
+        } else if let Some(pattern) = condition.strip_prefix("regex:kind=")
+            && let Ok(parsed) = Condition::try_from(condition.to_owned())
+            && !kinds.iter().any(|kind| parsed.matches(kind))
+        {
+            Some(pattern)
+        } else {
+            None
         };
         if let Some(unknown) = unknown {
             let closest =
@@ -141,8 +149,8 @@ fn check_options(fields: &Fields) -> Result<(), FieldProblem> {
     let alerts =
         fields.iter().filter(|(name, value)| name.starts_with("alert-") && value.is_object());
     for (name, threshold) in alerts {
-        let default = ["alert-disk", "alert-inodes"].contains(name).then_some(90);
-        let message = match threshold["above"].as_i64().or(default) {
+        let default_percent = ["alert-disk", "alert-inodes"].contains(name).then_some(90);
+        let message = match threshold["above"].as_i64().or(default_percent) {
             None if threshold["disable"] != true => {
                 format!("{name} needs an alert threshold in percent")
             }
@@ -155,7 +163,9 @@ fn check_options(fields: &Fields) -> Result<(), FieldProblem> {
     }
 
     let range = fields.get("next-id").copied().unwrap_or(&Value::Null);
-    if range["lower"].as_i64().unwrap_or(100) >= range["upper"].as_i64().unwrap_or(1_000_000) {
+    let lower = range["lower"].as_i64().unwrap_or(DEFAULT_NEXT_ID_LOWER);
+    let upper = range["upper"].as_i64().unwrap_or(DEFAULT_NEXT_ID_UPPER);
+    if lower >= upper {
         return Err(FieldProblem::at("next-id", "next-id.lower must be less than next-id.upper"));
     }
     Ok(())
@@ -198,6 +208,7 @@ fn parse_ip(value: &Value) -> Option<IpAddr> {
     value.as_str()?.parse::<IpAddr>().ok()
 }
 
+/// Returns `None` if `cidr` is malformed.
 fn network_contains(cidr: &str, address: IpAddr) -> Option<bool> {
     let (network, prefix) = cidr.split_once('/')?;
     let common_bits = match (network.parse().ok()?, address) {

@@ -230,8 +230,11 @@ impl GuestOperation {
                 check_argument(&order.id)
             }
             Self::ReadLog(query) => {
-                // libvirt allows wildcards and a leading dot, and its log is found without a unit.
-                if query.source.engine != Engine::Libvirt || !is_domain_name(&query.name) {
+                // A domain's name can have wildcards and a leading dot. That is safe, because its log
+                // is not looked up by the name of a systemd unit.
+                let is_libvirt_domain =
+                    query.source.engine == Engine::Libvirt && is_domain_name(&query.name);
+                if !is_libvirt_domain {
                     check_file_name(&query.name)?;
                 }
                 check_file_name(&query.id)

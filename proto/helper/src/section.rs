@@ -12,6 +12,9 @@ use super::Text;
 
 type Fields = BTreeMap<String, Value>;
 
+/// The length of the hash in the file names of `render_certificates`.
+const HASH_HEX_DIGITS: usize = 16;
+
 /// A kind of host configuration that can be managed from the settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HostConfigKind {
@@ -97,7 +100,8 @@ impl Text {
     pub fn document_name(&self) -> String {
         match self.name.strip_suffix(".crt").and_then(|stem| stem.rsplit_once('.')) {
             Some((id, hash))
-                if hash.len() == 16 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()) =>
+                if hash.len() == HASH_HEX_DIGITS
+                    && hash.bytes().all(|byte| byte.is_ascii_hexdigit()) =>
             {
                 format!("{id}.crt")
             }
@@ -147,8 +151,9 @@ fn render_hosts(fields: &Fields, roster: &Roster) -> String {
                 continue;
             };
             let ips = member.addresses.iter().filter_map(|address| Some(address.ip()?.ip()));
-            let best = [ips.clone().find(IpAddr::is_ipv4), ips.clone().find(IpAddr::is_ipv6)];
-            lines.extend(best.into_iter().flatten().map(|ip| (names.clone(), ip)));
+            let first_of_each_family =
+                [ips.clone().find(IpAddr::is_ipv4), ips.clone().find(IpAddr::is_ipv6)];
+            lines.extend(first_of_each_family.into_iter().flatten().map(|ip| (names.clone(), ip)));
         }
     }
     let entries = fields.get("entries").and_then(Value::as_object).into_iter().flatten();
@@ -183,7 +188,7 @@ fn host_names(member: &Member, fields: &Fields) -> Option<Vec<String>> {
 /// Renders a script that replaces two sets of a table in one transaction (nft(8)).
 fn render_nftables(table: &str, roster: &Roster) -> String {
     let addresses = roster.current().flat_map(Member::all_addresses);
-    let ips: BTreeSet<IpAddr> = addresses.filter_map(|place| Some(place.ip()?.ip())).collect();
+    let ips: BTreeSet<IpAddr> = addresses.filter_map(|address| Some(address.ip()?.ip())).collect();
     let mut script = format!("add table inet {table}\n");
     for version in [4, 6] {
         let set = format!("inet {table} peerage_members{version}");

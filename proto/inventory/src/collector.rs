@@ -114,6 +114,7 @@ impl GuestCollector {
                     .insert(source, SourceState { status, guests, confirmed_ms: Some(now_ms) });
             }
             Report::Unchanged => {
+                // `known_ms` is set while the engine is in trouble, when its old list is not current.
                 if let Some(state) = self.sources.get_mut(&source)
                     && state.status.known_ms.is_none()
                     && state.confirmed_ms.is_some()
@@ -147,7 +148,8 @@ impl GuestCollector {
     /// supplies that number.
     pub fn record_unqueryable_running_counts(&mut self, running: impl Fn(Source) -> Option<u32>) {
         for SourceState { status, .. } in self.sources.values_mut() {
-            status.running = running(status.source).filter(|_| status.health.is_unqueryable());
+            let count = running(status.source);
+            status.running = if status.health.is_unqueryable() { count } else { None };
         }
     }
 

@@ -332,7 +332,8 @@ impl Guest {
     pub fn bounded(mut self) -> Self {
         for part in [&mut self.id, &mut self.name] {
             sanitize_text(part, TEXT_BYTES_MAX);
-            if part.contains('/') || part.chars().all(|c| c == '.') {
+            let is_unsafe_in_path = part.contains('/') || part.chars().all(|c| c == '.');
+            if is_unsafe_in_path {
                 *part = format!("_{}", part.replace('/', "_"));
                 sanitize_text(part, TEXT_BYTES_MAX);
             }
@@ -344,7 +345,9 @@ impl Guest {
         }
         self.since_ms = self.since_ms.filter(|ms| *ms <= TIME_MAX_MS);
         self.macs = self.macs.iter().filter_map(|text| mac(text)).collect();
-        self.tags.iter_mut().for_each(|tag| sanitize_text(tag, WORD_BYTES_MAX));
+        for tag in &mut self.tags {
+            sanitize_text(tag, WORD_BYTES_MAX);
+        }
         normalize_list(&mut self.addresses);
         normalize_list(&mut self.macs);
         normalize_list(&mut self.tags);
@@ -370,10 +373,12 @@ fn normalize_list<T: Ord>(list: &mut Vec<T>) {
 
 /// Normalizes a MAC address to lowercase with colons. Returns `None` if it is invalid or all zeros.
 pub fn mac(text: &str) -> Option<String> {
-    let parts: Vec<&str> = text.split([':', '-']).take(7).collect();
+    const MAC_BYTES: usize = 6;
+    // One extra part is enough to detect a text that is too long.
+    let parts: Vec<&str> = text.split([':', '-']).take(MAC_BYTES + 1).collect();
     let are_bytes =
         parts.iter().all(|part| part.len() == 2 && part.bytes().all(|b| b.is_ascii_hexdigit()));
-    let is_mac = parts.len() == 6 && are_bytes && parts.iter().any(|p| *p != "00");
+    let is_mac = parts.len() == MAC_BYTES && are_bytes && parts.iter().any(|p| *p != "00");
     is_mac.then(|| parts.join(":").to_ascii_lowercase())
 }
 

@@ -204,7 +204,10 @@ impl Labels {
         if current.len() + edit.set.len() - edit.unset.len() > TAGS_MAX {
             return Err(TagError::TooMany);
         }
-        Ok((edit != Edit::default()).then(|| (system_record::path(&path), edit)))
+        if edit == Edit::default() {
+            return Ok(None);
+        }
+        Ok(Some((system_record::path(&path), edit)))
     }
 
     fn update_maintenance(&mut self, node: NodeId, document: Option<&Document>) {
@@ -217,6 +220,7 @@ impl Labels {
     fn update_tags(&mut self, node: NodeId, guest: Option<u64>, document: Option<&Document>) {
         let fields = document.into_iter().flat_map(Document::fields);
         let tags = fields.map(|(field, ..)| field.as_str()).filter(|tag| is_valid_tag(tag));
+        // Tags added on both sides of a partition can merge into more than `TAGS_MAX`.
         let tags: Vec<String> = tags.take(2 * TAGS_MAX).map(str::to_owned).collect();
         let by_guest = self.tags.entry(node).or_default();
         if tags.is_empty() {
@@ -248,7 +252,7 @@ impl Maintenance {
     /// The stored reason of a node that was shut down through peerage.
     pub const SHUT_DOWN: &str = "shut down through peerage";
 
-    /// The stored reason of a node during any other rollout.
+    /// The stored reason of a node during a rollout that does not shut it down.
     pub const IN_ROLLOUT: &str = "rollout in progress";
 
     /// Returns whether a rollout, and not a user, has given this reason.

@@ -42,7 +42,8 @@ pub fn hosts(inventories: &[(NodeId, &Inventory)]) -> BTreeMap<NodeId, (NodeId, 
     for (member, guests) in candidates {
         let Ok([(host, guest)]) = <[_; 1]>::try_from(guests) else { continue };
         let mut ancestors = std::iter::successors(Some(host), |node| Some(hosts.get(node)?.0));
-        if !ancestors.any(|node| node == member) {
+        let would_form_cycle = ancestors.any(|node| node == member);
+        if !would_form_cycle {
             hosts.insert(member, (host, guest));
         }
     }

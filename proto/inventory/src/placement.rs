@@ -125,7 +125,8 @@ struct HolderState {
     next: Duration,
     sends: TokenBucket,
     failures: u32,
-    /// When the next replication request is due. `None` while one is in flight.
+    /// When the next replication request is due: `next`, or for a full inventory the time that the
+    /// rate limit and the backoff allow. `None` while one is in flight.
     due: Option<Duration>,
     is_in_flight: bool,
 }

@@ -132,8 +132,9 @@ impl Action {
         let Some(now) = now else { return matches!(self, Self::Stop | Self::Kill) };
         // Compare the PID and the start time only if they are present, because an engine can
         // briefly omit them.
-        let has_restarted = now.since_ms.is_some_and(|since| Some(since) > before.since_ms)
-            || now.pid.zip(before.pid).is_some_and(|(now, before)| now != before);
+        let has_later_time = now.since_ms.is_some_and(|since| Some(since) > before.since_ms);
+        let has_new_pid = now.pid.zip(before.pid).is_some_and(|(new, old)| new != old);
+        let has_restarted = has_later_time || has_new_pid;
         match self {
             // A start also counts if the guest has already exited again, which can happen between
             // two polls.
@@ -205,9 +206,9 @@ impl Action {
             None => format!("it has stopped, and {} has removed it", before.engine),
             Some(now) => format!("it is {}", now.describe_state()),
         };
-        if engine_outcome == PowerOutcome::Killed
-            || (self == Self::Stop && now.is_some_and(|guest| guest.word.ends_with(SIGKILL_SUFFIX)))
-        {
+        let stop_ended_in_sigkill =
+            self == Self::Stop && now.is_some_and(|guest| guest.word.ends_with(SIGKILL_SUFFIX));
+        if engine_outcome == PowerOutcome::Killed || stop_ended_in_sigkill {
             message += &format!("; it did not stop in time, so {} killed it", before.engine);
         } else if self == Self::Stop && before.is_ha_vm() {
             message += "; if its shutdown took longer than the timeout, Proxmox HA killed it";
@@ -224,8 +225,8 @@ impl Action {
     /// Describes what happens automatically after the guest stops, such as a restart or removal.
     fn describe_side_effect(self, guest: &Guest) -> Option<String> {
         let manager = guest.manager.as_ref();
-        let comes_back = manager.is_some_and(Manager::is_orchestrator)
-            || (self == Self::Kill && guest.unit().is_some());
+        let unit_may_restart = self == Self::Kill && guest.unit().is_some();
+        let comes_back = manager.is_some_and(Manager::is_orchestrator) || unit_may_restart;
         match self {
             Self::Stop | Self::Kill if guest.is_ha_managed() => {
                 Some("Proxmox HA keeps it stopped until it is started".to_owned())
@@ -252,7 +253,10 @@ impl PowerOrder {
     /// own timeout, if it has one.
     pub fn new(guest: &Guest, action: Action, timeout: Option<Duration>) -> Self {
         let shuts_down = matches!(action, Action::Stop | Action::Restart);
-        let timeout = timeout.or_else(|| guest.pve.filter(|_| shuts_down)?.shutdown_timeout());
+        let timeout = match (timeout, guest.pve) {
+            (None, Some(pve)) if shuts_down => pve.shutdown_timeout(),
+            _ => timeout,
+        };
         Self {
             source: guest.source(),
             id: guest.id.clone(),

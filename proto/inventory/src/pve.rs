@@ -56,6 +56,7 @@ impl PveHosts {
     pub fn reload(&mut self, replica: &Replica, path: &Path) {
         self.vms.reload(replica, path);
         let node = path.as_str().strip_prefix(ROOT).and_then(|node| node.parse().ok());
+        // Accept only the canonical spelling of the ID, so that no node has two records.
         let Some(node) = node.filter(|node| *path == record_path(node)) else { return };
         let value = replica.document(path).and_then(|document| document.value(HOSTED));
         match value.and_then(|value| HostedGuests::deserialize(value).ok()) {
@@ -72,6 +73,7 @@ impl PveHosts {
 
     /// Returns whether a key denotes the same guest of this engine on two nodes.
     pub fn has_moved_between(&self, [one, other]: [&NodeId; 2], engine: &str, key: &str) -> bool {
+        // `self.vms` is keyed by UUID alone, so the engine must be the one that the UUID implies.
         if engine == Engine::of_uuid(key).as_str() {
             return self.vms.with(one, key).is_some_and(|hosts| hosts.contains(other));
         }

@@ -76,7 +76,8 @@ impl RecordKeys {
             if is_replicated {
                 keys.current = Some(id.to_owned());
             }
-            if has_safe_key(replica, roster, sealed) {
+            let is_known_only_to_members = has_safe_key(replica, roster, sealed);
+            if is_known_only_to_members {
                 progress = if is_replicated {
                     KeyProgress::Ready
                 } else {

@@ -55,11 +55,13 @@ impl PageBudget {
         Self { is_limited: query.follows(), lines: 0, bytes: 0 }
     }
 
-    /// Returns whether another line fits on the page.
+    /// Counts another line, and returns whether it still fits on the page.
     fn admits(&mut self, line: &LogLine) -> bool {
         self.lines += 1;
         self.bytes += line.text.len() + LINE_OVERHEAD;
-        !self.is_limited || self.lines < LINES_MAX && self.bytes <= PAGE_BYTES_MAX
+        // `LogPage::new` takes a page of exactly `LINES_MAX` lines for one that has lost lines.
+        let fits = self.lines < LINES_MAX && self.bytes <= PAGE_BYTES_MAX;
+        !self.is_limited || fits
     }
 }
 
@@ -101,7 +103,9 @@ impl LogLine {
                 text.push(character);
             }
         }
-        text.extend(characters.next().map(|_| '…'));
+        if characters.next().is_some() {
+            text.push('…');
+        }
         Self { time_ms, text }
     }
 }
@@ -120,7 +124,7 @@ pub struct LogPage {
 impl LogPage {
     /// Keeps the last lines that the query asks for and that fit.
     pub fn new(mut lines: Vec<LogLine>, cursor: Option<String>, query: &LogQuery) -> Self {
-        let is_timeless = query.since_ms > 0
+        let is_since_ignored = query.since_ms > 0
             && query.after.is_none()
             && !lines.is_empty()
             && lines.iter().all(|line| line.time_ms.is_none());
@@ -135,7 +139,7 @@ impl LogPage {
         let note = if kept < lines.len().min(query.tail) || kept == LINES_MAX {
             Some("earlier lines are left out, because there are too many")
         } else {
-            is_timeless.then_some("this log has no timestamps, so older lines are shown too")
+            is_since_ignored.then_some("this log has no timestamps, so older lines are shown too")
         };
         Self {
             lines: lines.split_off(lines.len() - kept),
@@ -144,20 +148,22 @@ impl LogPage {
         }
     }
 
-    /// Reads the end of a file or a ring buffer, which starts at `offset` of the whole log.
+    /// Reads the end of a file or a ring buffer, which starts at `offset` of the whole log. A line
+    /// without a time gets that of the line before it. The cursor is `POSITION-CONTEXT`: the byte
+    /// offset of the page's end, and the bytes before that in hex.
     pub fn from_buffer(
         bytes: &[u8],
         offset: u64,
         query: &LogQuery,
         time_of: impl Fn(&str) -> Option<u64>,
     ) -> Self {
-        let first_whole = if offset == 0 {
+        let first_whole_line = if offset == 0 {
             0
         } else {
             bytes.iter().position(|byte| *byte == b'\n').map_or(0, |at| at + 1)
         };
         let resumed = query.after.as_ref().and_then(|after| resume_position(bytes, offset, after));
-        let start = resumed.unwrap_or(first_whole);
+        let start = resumed.unwrap_or(first_whole_line);
         let mut time_ms = None;
         let mut budget = PageBudget::of(query);
         let mut bytes = bytes;
@@ -166,10 +172,10 @@ impl LogPage {
             let admitted = lines.take_while(|line| budget.admits(&LogLine::new(None, line)));
             bytes = &bytes[..start + admitted.map(<[u8]>::len).sum::<usize>()];
         }
-        let last = Vec::from_iter(
+        let newest_first = Vec::from_iter(
             bytes[start..].split_inclusive(|byte| *byte == b'\n').rev().take(LINES_MAX),
         );
-        let lines = last.into_iter().rev().map(|line| {
+        let lines = newest_first.into_iter().rev().map(|line| {
             let line = LogLine::new(None, line);
             time_ms = time_of(&line.text).or(time_ms);
             LogLine { time_ms, ..line }
@@ -217,7 +223,7 @@ impl LogPage {
         let mut lines = Vec::new();
         let mut last = after;
         let mut budget = PageBudget::of(query);
-        let mut repeated = 0;
+        let mut lines_at_cursor_time = 0;
         for message in docker_messages(body) {
             let end = message.iter().position(|byte| *byte == b' ');
             let stamp = end.and_then(|end| str::from_utf8(&message[..end]).ok());
@@ -229,8 +235,8 @@ impl LogPage {
 
             // Skip the lines that the previous page had.
             if let Some(after) = after.filter(|after| nanos <= after.nanos) {
-                repeated += usize::from(nanos == after.nanos);
-                if nanos < after.nanos || repeated <= after.lines {
+                lines_at_cursor_time += usize::from(nanos == after.nanos);
+                if nanos < after.nanos || lines_at_cursor_time <= after.lines {
                     continue;
                 }
             }
@@ -253,7 +259,8 @@ impl LogPage {
 
 /// Splits the body of a Docker log into lines.
 fn docker_messages(mut body: &[u8]) -> Vec<&[u8]> {
-    // Without a TTY, each message has an 8-byte header. With one, the body starts with a digit.
+    // Without a TTY, each message has an 8-byte header: the stream's number, three zeros and the
+    // length. With a TTY, the body starts with a digit of the timestamp.
     let mut messages = Vec::new();
     while let Some(([0..=3, 0, 0, 0, length @ ..], rest)) = body.split_first_chunk::<8>() {
         let (message, rest) = rest.split_at(rest.len().min(u32::from_be_bytes(*length) as usize));
@@ -288,7 +295,7 @@ fn resume_position(bytes: &[u8], offset: u64, cursor: &str) -> Option<usize> {
 pub struct DockerCursor {
     /// The time of the last line, in nanoseconds since 1970.
     pub nanos: u128,
-    /// How many lines with that time have been read.
+    /// How many lines with that time have been read. `usize::MAX` stands for all of them.
     pub lines: usize,
 }
 

@@ -18,7 +18,7 @@ const HEADER_BYTES: usize = 48;
 
 /// Maximum UDP packet size for InfluxDB, in bytes.
 const INFLUX_MTU: usize = 1500;
-const INFLUX_SECONDS: u64 = 5;
+const INFLUX_TIMEOUT_SECONDS: u64 = 5;
 
 /// The OTLP `aggregationTemporality` value for counters that accumulate from process start.
 const CUMULATIVE: u8 = 2;
@@ -111,7 +111,7 @@ impl Target {
     pub fn timeout(&self) -> Duration {
         Duration::from_secs(match self.protocol {
             Protocol::Graphite { timeout, .. } => timeout,
-            Protocol::Influxdb { .. } => INFLUX_SECONDS,
+            Protocol::Influxdb { .. } => INFLUX_TIMEOUT_SECONDS,
             Protocol::Opentelemetry { otel_timeout, .. } => otel_timeout,
         })
     }
@@ -136,7 +136,9 @@ impl Target {
                 token,
                 verify_certificate,
             } => {
-                let [org, bucket] = [organization, bucket].map(|name| url_encoded(name, false));
+                let keep_slashes = false;
+                let [org, bucket] =
+                    [organization, bucket].map(|name| url_encoded(name, keep_slashes));
                 let url = format!("{influxdbproto}://{at}/api/v2/write?org={org}&bucket={bucket}");
                 let body = influx_lines(report).collect();
                 let mut request = WebRequest::post(url, "text/plain; charset=utf-8", body);

@@ -126,8 +126,10 @@ pub fn parse_routes(table: &str) -> Vec<Cidr> {
 }
 
 fn parse_route(line: &str) -> Option<Cidr> {
+    const DESTINATION_COLUMN: usize = 1;
+    const MASK_COLUMN: usize = 7;
     let columns = Vec::from_iter(line.split_whitespace());
-    let destination = u32::from_str_radix(columns.get(1)?, 16).ok()?;
-    let mask = u32::from_str_radix(columns.get(7)?, 16).ok()?;
+    let destination = u32::from_str_radix(columns.get(DESTINATION_COLUMN)?, 16).ok()?;
+    let mask = u32::from_str_radix(columns.get(MASK_COLUMN)?, 16).ok()?;
     Cidr::new(Ipv4Addr::from(destination.to_ne_bytes()).into(), mask.count_ones() as u8)
 }

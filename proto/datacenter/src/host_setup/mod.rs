@@ -62,7 +62,8 @@ impl Part {
         }
     }
 
-    /// Returns the paths of the part's documents. The first has the field `nodes`.
+    /// Returns the paths of the part's documents. The first has the field `nodes`, and the last
+    /// has the directory or the subnet.
     pub fn paths(self, name: &str) -> Vec<Path> {
         match self {
             Self::Storage => vec![documents::storage_path(name)],
@@ -293,9 +294,10 @@ fn record_path(node: NodeId) -> Path {
     system_record::path(&format!("{RECORDS}{node}"))
 }
 
-/// Returns whether a registration has created the document. Its author shows that after an edit of
-/// the comment, and the comment after an export and an import. A storage that a user has marked as
-/// shared is theirs, because a new host's directory would not have its contents.
+/// Returns whether a registration has created the document. Either its author or its comment
+/// suffices: the author survives an edit of the comment, and the comment survives an export and
+/// import. A storage that a user has marked as shared is theirs, because a new host's directory
+/// would not have its contents.
 fn is_own(document: &Document) -> bool {
     let is_by_registration = document
         .fields()

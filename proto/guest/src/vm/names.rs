@@ -280,10 +280,9 @@ fn is_host_label(label: &str) -> bool {
 fn is_image_name(text: &str) -> bool {
     let Some((_stem, extension)) = text.rsplit_once('.') else { return false };
     let extension = extension.to_ascii_lowercase();
-    text.len() <= IMAGE_NAME_BYTES_MAX
-        && is_word(text, "._-+")
-        && (["iso", "qcow2", "raw", "img"].contains(&extension.as_str())
-            || has_rootfs_extension(text))
+    let has_known_extension =
+        ["iso", "qcow2", "raw", "img"].contains(&extension.as_str()) || has_rootfs_extension(text);
+    text.len() <= IMAGE_NAME_BYTES_MAX && is_word(text, "._-+") && has_known_extension
 }
 
 fn has_rootfs_extension(name: &str) -> bool {
@@ -292,14 +291,14 @@ fn has_rootfs_extension(name: &str) -> bool {
 
 fn is_archive_name(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();
+    let is_of_vm = ends_with_any(&lower, &[".ova", ".vma", ".vma.zst", ".vma.gz", ".vma.lzo"]);
     // Other tarballs in the same directories are no archives of guests.
     let is_of_container = lower.starts_with("vzdump-lxc-")
         && ends_with_any(&lower, &[".tar", ".tar.zst", ".tar.gz", ".tgz", ".tar.lzo"]);
     text.len() <= ARCHIVE_NAME_BYTES_MAX
         && !text.starts_with('.')
         && !text.contains(|c: char| c == '/' || c.is_control())
-        && (ends_with_any(&lower, &[".ova", ".vma", ".vma.zst", ".vma.gz", ".vma.lzo"])
-            || is_of_container)
+        && (is_of_vm || is_of_container)
 }
 
 fn ends_with_any(text: &str, ends: &[&str]) -> bool {

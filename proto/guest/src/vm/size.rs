@@ -46,6 +46,7 @@ impl ByteSize {
 
     fn parse_with_default_unit(text: &str, unit: char) -> Result<Self, ParseSizeError> {
         let is_number = text.trim_end().ends_with(|last: char| last.is_ascii_digit());
+        // An error comes from parsing `text` itself, so that it quotes what the user wrote.
         match format!("{text}{unit}").parse() {
             Ok(size) if is_number => Ok(size),
             _ => text.parse(),

@@ -143,7 +143,7 @@ fn starts_with_usable_key(text: &str) -> bool {
 }
 
 /// Returns what follows the options at the start of a line, or `None` if they are invalid. The
-/// parser of `ssh_key` takes any word for an option, and no blank within quotes.
+/// parser of the `ssh_key` crate accepts any word as an option, and rejects a blank within quotes.
 fn skip_options(line: &str) -> Option<&str> {
     let mut rest = line;
     let mut names = Vec::new();
@@ -185,6 +185,7 @@ fn is_valid_option(name: &str, value: &str) -> bool {
         }),
         "expiry-time" => {
             let digits = value.trim_end_matches("UTC").trim_end_matches(['Z', 'z']);
+            // The format is YYYYMMDD[HHMM[SS]].
             [8, 12, 14].contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_digit())
         }
         "permitlisten" => value.rsplit(':').next().is_some_and(is_port),

@@ -30,6 +30,7 @@ pub const FACTS_MAX: usize = 64;
 /// Maximum accepted length of a node name or version, in bytes.
 const NAME_LEN_MAX: usize = 255;
 
+/// Maximum length of a digest, in bytes. Each byte is sent as two hex digits.
 const DIGEST_LEN_MAX: usize = 64;
 
 const ADDRESSES_MAX: usize = 16;
@@ -146,10 +147,11 @@ impl NodeMeta {
 
     /// Returns the facts without the values of those that change all the time.
     fn steady_facts(&self) -> BTreeMap<String, String> {
+        // Whether a load is reported at all still counts as a change.
         Self { load1: self.load1.map(|_| 0.0), mem_used_bytes: None, ..self.clone() }.facts()
     }
 
-    /// Returns the topic of each notice.
+    /// Returns the topic of each notice. One without an entry in `topics` has its kind as its topic.
     pub fn notice_topics(&self) -> Vec<String> {
         let kinds = self.notices.iter().map(|notice| &notice.kind).skip(self.topics.len());
         self.topics.iter().chain(kinds).take(self.notices.len()).cloned().collect()

@@ -54,6 +54,7 @@ struct MetaDigestEntry(NodeIdPrefix, MetaVersion);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct ForwardedRecord {
+    /// The encoded [`SignedNodeMeta`].
     #[serde(rename = "w")]
     word: ByteBuf,
     /// The record's age, in seconds.
@@ -219,9 +220,12 @@ impl NodeMetaTable {
     ) -> Vec<ForwardedRecord> {
         let mut lacking: Vec<_> = self.records().filter(|(record, _)| lacks(record)).collect();
         // Continue after the last record of the previous message, with this node's own record first.
-        let turn = lacking.partition_point(|(record, _)| Some(record.node) <= self.last_sent);
-        lacking.rotate_left(turn);
+        let resume_index =
+            lacking.partition_point(|(record, _)| Some(record.node) <= self.last_sent);
+        lacking.rotate_left(resume_index);
         lacking.sort_by_key(|(_, last_seen)| last_seen.is_some());
+
+        // Leave room for the list of wanted nodes, which an `Answer` also carries.
         let mut budget = MESSAGE_MAX - DIGEST_ENTRIES_MAX * size_of::<NodeIdPrefix>() * 2;
         let mut selected = Vec::new();
         for (record, last_seen) in lacking {
@@ -316,28 +320,29 @@ impl NodeMetaTable {
         records: Vec<ForwardedRecord>,
     ) -> Result<bool, InvalidMessage> {
         let mut news = false;
-        let mut last = None;
+        // The records must be in ascending order of their nodes, which rules out duplicates.
+        let mut previous_node = None;
         for ForwardedRecord { word: record, age_s } in records {
             let record = SignedNodeMeta::decode(record)?;
             let node = record.node;
-            if last >= Some(node) || record.datacenter != self.datacenter {
+            if previous_node >= Some(node) || record.datacenter != self.datacenter {
                 return Err(InvalidMessage::Content(
                     "two records of one node, or a record from another cluster",
                 ));
             }
-            last = Some(node);
+            previous_node = Some(node);
             let is_own = node == self.own.node;
-            let before = if is_own {
+            let stored_version = if is_own {
                 Some(self.own.version)
             } else {
                 self.stored.get(&node).map(|stored| stored.record.version)
             };
             let last_seen = now.saturating_sub(Duration::from_secs(age_s));
             let is_member = self.members.get(&id_prefix(&node)) == Some(&node);
-            if before >= Some(record.version)
-                || !(is_own || is_member)
-                || age_s >= RETENTION.as_secs()
-            {
+            let is_newer = stored_version < Some(record.version);
+            let is_tracked = is_own || is_member;
+            let has_expired = age_s >= RETENTION.as_secs();
+            if !is_newer || !is_tracked || has_expired {
                 continue;
             }
             if !record.has_valid_signature() {

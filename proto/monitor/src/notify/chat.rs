@@ -81,7 +81,8 @@ impl ChatTarget {
                 (webhook.clone(), body)
             }
             Self::Telegram { server, token, chat_id } => {
-                let token = url_encoded(token, false).replace("%3A", ":");
+                let keep_slashes = false;
+                let token = url_encoded(token, keep_slashes).replace("%3A", ":");
                 let body = json!({
                     "chat_id": chat_id,
                     "text": format!("{title}\n{text}"),

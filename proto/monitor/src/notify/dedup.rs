@@ -38,8 +38,10 @@ impl Deduplicator {
             EventId { hash: stable_hash(&[kind.as_bytes(), data.to_string().as_bytes()]), at_s: 0 }
         } else {
             // The message of a liveness event differs between nodes, so it is not hashed.
-            let words = if data["was"].is_null() { message } else { "" };
-            self.next_event_id(stable_hash(&[kind, node, words].map(str::as_bytes)), at_ms / 1000)
+            let is_liveness_event = !data["was"].is_null();
+            let hashed_message = if is_liveness_event { "" } else { message };
+            let hash = stable_hash(&[kind, node, hashed_message].map(str::as_bytes));
+            self.next_event_id(hash, at_ms / 1000)
         };
         let path = data["path"].as_str().unwrap_or_default();
         let [kind, node, path, message] = [kind, node, path, message].map(str::to_owned);
@@ -48,11 +50,11 @@ impl Deduplicator {
 
     fn next_event_id(&mut self, hash: u64, at_s: u64) -> EventId {
         self.recent.retain(|_, (last_s, _)| last_s.abs_diff(at_s) <= 2 * EventId::DEDUP_WINDOW_S);
-        let before = self.recent.remove(&hash).map_or(0, |(_, before)| before + 1);
+        let repetitions = self.recent.remove(&hash).map_or(0, |(_, count)| count + 1);
         if self.recent.len() < RECENT_MAX {
-            self.recent.insert(hash, (at_s, before));
+            self.recent.insert(hash, (at_s, repetitions));
         }
-        EventId { hash: hash.wrapping_add(before), at_s }
+        EventId { hash: hash.wrapping_add(repetitions), at_s }
     }
 }
 
@@ -62,11 +64,13 @@ impl Deduplicator {
 /// maintenance began. Threats to its data, user actions on it and an overdue return are
 /// reported too.
 pub fn is_expected_in_maintenance(kind: &str, data: &Value) -> bool {
-    // A resource alert begins only once, so it would never be sent.
+    // A resource alert begins only once, so suppressing it now would lose it for good.
     let is_harmless = NoticeTopic::named(kind)
         .is_some_and(|topic| !topic.is_critical() && topic != NoticeTopic::Resources);
-    (matches!(kind, "down" | "stopped" | "path" | "guest") && data["overdue"] != true)
-        || (data["notice"] == "begins" && is_harmless)
+    let begins_harmless_notice = data["notice"] == "begins" && is_harmless;
+    let is_expected_outage =
+        matches!(kind, "down" | "stopped" | "path" | "guest") && data["overdue"] != true;
+    is_expected_outage || begins_harmless_notice
 }
 
 fn event_severity(kind: &str, data: &Value) -> Option<Severity> {

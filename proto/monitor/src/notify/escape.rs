@@ -47,7 +47,9 @@ impl Syntax {
     /// Escapes the value of the placeholder `name`. A secret may supply syntax, such as several
     /// segments of a path, and is escaped only where it can only be text.
     pub(super) fn escape(self, name: &str, value: &str) -> String {
-        match (self, name.starts_with("secrets.")) {
+        let is_secret = name.starts_with("secrets.");
+        let keep_slashes = name == "path";
+        match (self, is_secret) {
             (Self::Json { in_string: true }, _) => {
                 let quoted = json!(value).to_string();
                 quoted[1..quoted.len() - 1].to_owned()
@@ -55,7 +57,7 @@ impl Syntax {
             (Self::Plain, _) | (_, true) => value.to_owned(),
             (Self::Json { .. }, _) => json!(value).to_string(),
             (Self::Header, _) => value.replace(char::is_control, " "),
-            (Self::Url | Self::Form, _) => url_encoded(value, name == "path"),
+            (Self::Url | Self::Form, _) => url_encoded(value, keep_slashes),
             (Self::Xml, _) => {
                 let value = value.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
                 value.replace('"', "&quot;").replace('\'', "&#39;")
@@ -70,7 +72,11 @@ fn is_json_template(template: &str) -> bool {
     let mut parts = template.split("{{");
     let mut filled = parts.next().unwrap_or_default().to_owned();
     // `0` is valid both inside and outside a string.
-    parts.for_each(|part| filled.extend(["0", part.split_once("}}").map_or("", |(_, rest)| rest)]));
+    for part in parts {
+        let after_placeholder = part.split_once("}}").map_or("", |(_, rest)| rest);
+        filled.extend(["0", after_placeholder]);
+    }
+    // Without the test for a quote, `[{{ severity }}]` would pass as the list `[0]`.
     filled.contains('"')
         && matches!(serde_json::from_str(&filled), Ok(Value::Object(_) | Value::Array(_)))
 }

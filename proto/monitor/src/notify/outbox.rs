@@ -70,7 +70,8 @@ pub struct Outbox {
     sender_index: usize,
     failover_at: Duration,
     next_offer: Duration,
-    /// Notifications that this node has accepted for sending.
+    /// Notifications that this node has accepted for sending, each with its witness: the node that
+    /// observed it.
     accepted: Vec<(NodeId, Notification)>,
     is_sending: bool,
     /// Until when offers are ignored, after this node failed to deliver. All witnesses offer the same
@@ -122,6 +123,7 @@ impl Outbox {
             }
             self.restart_failover_timer(now.mono + BATCH_DELAY);
         }
+        // Events leave `pending` without their expiry, so stale expiries are pruned here in bulk.
         if self.pending.is_empty() || self.expiries.len() > 2 * WAITING_MAX {
             let pending: BTreeSet<EventId> = self.pending.iter().map(|event| event.id).collect();
             self.expiries.retain(|id, _| pending.contains(id));
@@ -187,14 +189,16 @@ impl Outbox {
 
     /// Records that another member has delivered these events.
     pub fn on_delivered(&mut self, sent: &[EventId], now: Now) {
-        self.record_delivered(sent, false, now);
+        let is_own = false;
+        self.record_delivered(sent, is_own, now);
     }
 
     /// Completes a [`Step::Send`] with the events that were delivered. The caller must broadcast
     /// them to all members.
     pub fn on_send_result(&mut self, sent: &[EventId], now: Now) {
         self.is_sending = false;
-        self.record_delivered(sent, true, now);
+        let is_own = true;
+        self.record_delivered(sent, is_own, now);
         if sent.is_empty() {
             self.accepted.clear();
             self.cooldown_until = now.mono + UNREACHABLE.wait(self.own_failures);
@@ -271,9 +275,10 @@ impl Outbox {
 
     /// Returns when the next step is due in the absence of other input, on the [`Now::mono`] clock.
     pub fn deadline(&self) -> Option<Duration> {
-        let offer = (!self.pending.is_empty()).then_some(self.next_offer);
-        let is_held = !self.is_sending && !self.accepted.is_empty() && self.pause.is_some();
-        offer.into_iter().chain(is_held.then(|| self.paused_until())).min()
+        let offer_at = (!self.pending.is_empty()).then_some(self.next_offer);
+        let waits_for_pause = !self.is_sending && !self.accepted.is_empty() && self.pause.is_some();
+        let send_at = waits_for_pause.then(|| self.paused_until());
+        offer_at.into_iter().chain(send_at).min()
     }
 
     /// Returns the events observed by this node and not yet delivered, oldest first.

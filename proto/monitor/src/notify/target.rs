@@ -149,13 +149,13 @@ impl Webhook {
     pub fn request(&self, message: &NotificationMessage) -> Result<WebRequest, TemplateError> {
         let values = message.template_values();
         let mut budget = EXPANDED_BYTES_MAX;
-        let mut filled =
+        let mut expand =
             |text: &str, syntax| self.expand_template(text, syntax, &values, &mut budget);
-        let media_type =
+        let content_type_header =
             self.header.iter().find(|(name, _)| name.eq_ignore_ascii_case("content-type"));
         let body = match &self.body {
             Some(body) => {
-                filled(body, Syntax::of_body(body, media_type.map(|(_, value)| &**value)))?
+                expand(body, Syntax::of_body(body, content_type_header.map(|(_, value)| &**value)))?
             }
             None if self.method == "get" => String::new(),
             None => json!(BTreeMap::from_iter(values.iter().filter(|entry| *entry.0 != TIMESTAMP)))
@@ -163,10 +163,10 @@ impl Webhook {
         };
         let is_json = serde_json::from_str::<Value>(&body).is_ok();
         let media_type = if is_json { "application/json" } else { "text/plain; charset=utf-8" };
-        let mut request = WebRequest::post(filled(&self.url, Syntax::Url)?, media_type, body);
+        let mut request = WebRequest::post(expand(&self.url, Syntax::Url)?, media_type, body);
         request.method = self.method.to_uppercase();
         for (name, value) in &self.header {
-            request.headers.push((name.clone(), filled(value, Syntax::Header)?));
+            request.headers.push((name.clone(), expand(value, Syntax::Header)?));
         }
         Ok(request)
     }
@@ -179,6 +179,7 @@ impl Webhook {
         let templates = templates.chain(self.header.values().map(|value| ("header", value)));
         let templates = Vec::from_iter(templates.map(|(field, text)| (field, text.clone())));
         if !are_secrets_known {
+            // Define each secret that a template names, so that none is reported as unknown.
             let placeholders =
                 templates.iter().flat_map(|(_, text)| text.split("secrets.").skip(1));
             let names = placeholders.filter_map(|rest| rest.split(['|', '}']).next());
@@ -223,7 +224,10 @@ impl Webhook {
                     syntax.escape(name, value)
                 }
                 "tojson" => json!(value).to_string(),
-                "urlencode" => url_encoded(value, false),
+                "urlencode" => {
+                    let keep_slashes = false;
+                    url_encoded(value, keep_slashes)
+                }
                 other => return Err(TemplateError::UnknownFilter { other: other.to_owned() }),
             };
             let left = budget.checked_sub(before.len() + value.len());
@@ -269,6 +273,7 @@ impl NotificationMessage {
     /// Returns the subject and body of one mail for a batch of messages. The most severe one
     /// determines the subject.
     pub fn mail(messages: &[Self]) -> (String, String) {
+        // `max_by_key` returns the last of equals, so `rev` makes it the first.
         let most_severe = messages.iter().rev().max_by_key(|message| message.notification.severity);
         let mut subject = most_severe.map(Self::title).unwrap_or_default();
         if messages.len() > 1 {

@@ -26,12 +26,14 @@ pub const NODES_MAX: usize = 1_150;
 /// How many messages a peer may send. Answering one costs up to a whole message.
 const MESSAGE_RATE_LIMIT: RateLimit = RateLimit { per_second: 1.0, burst: 30.0 };
 
-/// Returns how often a node signs a new record. It grows with the cluster, which bounds the traffic.
+/// Returns how often a node signs a new record. It grows with the cluster, which bounds the traffic:
+/// a second for each node, from 15 s to 60 s, and beyond 240 nodes a second for every four.
 pub fn record_interval(nodes: usize) -> Duration {
     Duration::from_secs(nodes.clamp(15, 60).max(nodes / 4) as u64)
 }
 
-/// Returns how often a node starts an exchange.
+/// Returns how often a node starts an exchange: a second for every two nodes, from 8 s to 20 s, and
+/// in a cluster of hundreds 3 s for every 50.
 pub fn exchange_interval(nodes: usize) -> Duration {
     Duration::from_secs((nodes / 2).clamp(8, 20).max(nodes * 3 / 50) as u64)
 }
@@ -52,7 +54,7 @@ pub enum MessageKind {
 pub struct Message {
     /// Its step in the exchange.
     pub kind: MessageKind,
-    /// The version of each node's record that the sender has, by prefix.
+    /// The version of each node's record that the sender has, by [`node_prefix`]. 0 stands for none.
     pub versions: BTreeMap<u64, u32>,
     /// The records, by prefix.
     pub records: BTreeMap<u64, SignedRecord>,

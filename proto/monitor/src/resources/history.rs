@@ -101,6 +101,7 @@ impl Series {
         for range in Range::ALL {
             let slot = (time_s / range.step_s()) as u32;
             let position = range.position(slot);
+            // A series that lacks this range also lacks all longer ones.
             let Some(row) = self.rows.get_mut(position) else { return };
             let averages = &mut self.values[position * self.width..][..self.width];
             if row.slot != slot {
@@ -126,11 +127,12 @@ impl Series {
 
     fn average(&self, column: usize, range: Range, slot: u32) -> Option<f64> {
         let position = range.position(slot);
-        self.rows
-            .get(position)
-            .filter(|row| row.slot == slot && row.samples > 0 && column < self.width)?;
-        Some(f64::from(self.values[position * self.width + column]))
-            .filter(|value| value.is_finite())
+        let row = self.rows.get(position)?;
+        if row.slot != slot || row.samples == 0 || column >= self.width {
+            return None;
+        }
+        let value = f64::from(self.values[position * self.width + column]);
+        value.is_finite().then_some(value)
     }
 
     fn last_sample_s(&self) -> u64 {
@@ -223,8 +225,12 @@ impl History {
         let mut reader = Reader(bytes.strip_prefix(MAGIC)?);
         let length = reader.u32()?;
         let digest = reader.array::<32>()?;
-        let mut reader =
-            Reader(reader.take(length as usize).filter(|body| Sha256::digest(body)[..] == digest)?);
+        let body = reader.take(length as usize)?;
+        if Sha256::digest(body)[..] != digest {
+            return None;
+        }
+
+        let mut reader = Reader(body);
         let mut subjects = BTreeMap::new();
         while !reader.0.is_empty() && subjects.len() < SUBJECTS_MAX {
             let length = reader.u8()?;

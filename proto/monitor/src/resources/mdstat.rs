@@ -13,10 +13,12 @@ pub fn parse_mdstat(text: &str) -> Vec<(Pool, Counters)> {
     arrays.collect()
 }
 
+/// Parses the words of an array's two lines, such as `active raid1 sda1[0] sdb1[1](F)` and
+/// `1048512 blocks [2/1] [U_]`. Returns `None` for the container of an Intel or DDF array.
 fn parse_array(name: &str, words: &[&str]) -> Option<(Pool, Counters)> {
     let kind =
         words.iter().find(|word| word.starts_with("raid") || **word == "linear").unwrap_or(&"raid");
-    // The members are shown like `[U_]`.
+    // The members are shown like `[U_]`, where `U` is up and `_` is missing.
     let members = words.iter().find_map(|word| {
         let members = word.strip_prefix('[')?.strip_suffix(']')?;
         members.chars().all(|character| "U_".contains(character)).then_some(members)

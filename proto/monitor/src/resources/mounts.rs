@@ -51,16 +51,19 @@ pub struct Mount {
 /// A line of the file.
 struct Entry<'a> {
     device_number: &'a str,
+    /// The directory of the file system that the mount shows: `/` if it shows all of it.
     root: &'a str,
     type_name: &'a str,
     device: String,
+    /// The options of the superblock, not those of the mount.
     options: &'a str,
 }
 
 impl Entry<'_> {
     fn is_remote(&self) -> bool {
-        REMOTE_TYPES.contains(&self.type_name)
-            || self.type_name.starts_with("fuse.") && !LOCAL_FUSE_TYPES.contains(&self.type_name)
+        let is_remote_fuse =
+            self.type_name.starts_with("fuse.") && !LOCAL_FUSE_TYPES.contains(&self.type_name);
+        REMOTE_TYPES.contains(&self.type_name) || is_remote_fuse
     }
 
     fn has_option(&self, name: &str) -> bool {
@@ -144,6 +147,7 @@ pub fn local_mounts(mountinfo: &str) -> Vec<Mount> {
 /// Returns one mount of each dataset of a ZFS pool.
 pub fn dataset_mounts(mountinfo: &str, pool: &str) -> Vec<Mount> {
     let visible = visible_mounts(mountinfo);
+    // A name with `@` is that of a snapshot.
     let datasets = visible.iter().filter(|(_, Entry { type_name, device, .. })| {
         *type_name == "zfs" && device.split('/').next() == Some(pool) && !device.contains('@')
     });

@@ -9,6 +9,15 @@ use super::figures::{Figure, Figures};
 /// The unit of `/proc/diskstats`, whatever the sector size of the disk.
 const SECTOR_BYTES: u64 = 512;
 
+/// The columns of `/proc/diskstats`.
+const DISK_NAME_COLUMN: usize = 2;
+const SECTORS_READ_COLUMN: usize = 5;
+const SECTORS_WRITTEN_COLUMN: usize = 9;
+
+/// The columns of `/proc/net/dev`, after the interface's name.
+const BYTES_RECEIVED_COLUMN: usize = 0;
+const BYTES_SENT_COLUMN: usize = 8;
+
 /// The contents of the files. One that cannot be read is empty.
 #[derive(Debug, Default)]
 pub struct ProcFiles {
@@ -77,12 +86,18 @@ impl Reading {
                 .split_once(':')
                 .filter(|(name, _)| interfaces.iter().any(|interface| interface == name.trim()))?;
             let counters = numbers(counters);
-            Some((name.trim().to_owned(), [*counters.first()?, *counters.get(8)?]))
+            let received = *counters.get(BYTES_RECEIVED_COLUMN)?;
+            let sent = *counters.get(BYTES_SENT_COLUMN)?;
+            Some((name.trim().to_owned(), [received, sent]))
         });
         let disk_io = files.diskstats.lines().filter_map(|line| {
             let words = Vec::from_iter(line.split_ascii_whitespace());
-            let name = words.get(2).filter(|name| disks.iter().any(|disk| disk == *name))?;
-            Some(((*name).to_owned(), [sectors_as_bytes(&words, 5)?, sectors_as_bytes(&words, 9)?]))
+            let name = words
+                .get(DISK_NAME_COLUMN)
+                .filter(|name| disks.iter().any(|disk| disk == *name))?;
+            let read = sectors_as_bytes(&words, SECTORS_READ_COLUMN)?;
+            let written = sectors_as_bytes(&words, SECTORS_WRITTEN_COLUMN)?;
+            Some(((*name).to_owned(), [read, written]))
         });
         Self {
             gauges,
@@ -153,6 +168,7 @@ fn sectors_as_bytes(words: &[&str], column: usize) -> Option<u64> {
 /// although it shrinks on demand, so it is subtracted from the memory in use.
 pub fn parse_memory(meminfo: &str, arcstats: &str) -> Figures {
     let mut figures = Figures::default();
+    // A line of `arcstats` has a name, the number of a type, and the value.
     figures[Figure::Arc] =
         numbers_after(arcstats, "size ").and_then(|numbers| Some(*numbers.get(1)? as f64));
     figures[Figure::MemoryUsed] = used_bytes(meminfo, "MemTotal:", "MemAvailable:")

@@ -82,6 +82,7 @@ impl Record {
         let mut disks = Vec::from_iter(
             file_systems.iter().filter(|file_system| file_system.mount.len() <= MOUNT_BYTES_MAX),
         );
+        // The root file system comes first, then the fullest.
         disks.sort_by(|a, b| {
             (a.mount != "/").cmp(&(b.mount != "/")).then(b.share().total_cmp(&a.share()))
         });
@@ -138,8 +139,9 @@ impl Record {
         for at in 0..usize::from(reader.u8()?) {
             let value = f64::from(f32::from_le_bytes(reader.array()?));
             if let Some(&figure) = Figure::ALL.get(at) {
-                record.figures[figure] = (value >= 0.0)
-                    .then(|| value.min(if figure.is_share() { 1.0 } else { AMOUNT_MAX }));
+                let limit = if figure.is_share() { 1.0 } else { AMOUNT_MAX };
+                // The comparison is also false for NaN, which stands for a missing figure.
+                record.figures[figure] = (value >= 0.0).then(|| value.min(limit));
             }
         }
         record.local_storage = (reader.amount()?, reader.amount()?);
@@ -197,8 +199,10 @@ impl SignedRecord {
 
     /// Parses a record, without verifying it. Returns `None` if it is malformed.
     pub fn parse(bytes: &[u8]) -> Option<Self> {
-        let mut reader =
-            Reader(bytes.get(SIGNATURE_LEN..).filter(|_| bytes.len() <= RECORD_BYTES_MAX)?);
+        if bytes.len() > RECORD_BYTES_MAX {
+            return None;
+        }
+        let mut reader = Reader(bytes.get(SIGNATURE_LEN..)?);
         let prefix = reader.u64()?;
         let version = reader.u32().filter(|version| *version > 0)?;
         Record::read(&mut reader).map(|_| Self { prefix, version, bytes: bytes.into() })

@@ -104,7 +104,9 @@ fn bad_sectors(output: &Value) -> Counters {
 }
 
 fn bad_sector_count(attribute: &Value) -> Option<(String, u64)> {
-    attribute["id"].as_u64().filter(|id| BAD_SECTOR_IDS.contains(id))?;
+    if !BAD_SECTOR_IDS.contains(&attribute["id"].as_u64()?) {
+        return None;
+    }
     let name = attribute["name"].as_str().filter(|name| BAD_SECTOR_NAMES.contains(name))?;
     // The raw value can pack several numbers. The string shows them like `0 (2000 0)`.
     let shown = attribute["raw"]["string"].as_str().unwrap_or_default();
@@ -126,7 +128,9 @@ fn wear_of_attribute(output: &Value, name: &str) -> Option<u64> {
     let mut attributes = items(&output["ata_smart_attributes"]["table"]);
     let attribute = attributes
         .find(|attribute| attribute["name"] == name && attribute["id"] != RISING_WEAR_ID)?;
-    100u64.checked_sub(attribute["value"].as_u64()?).filter(|_| output["rotation_rate"] == 0)
+    let life_left_percent = attribute["value"].as_u64()?;
+    let is_ssd = output["rotation_rate"] == 0;
+    if is_ssd { 100u64.checked_sub(life_left_percent) } else { None }
 }
 
 #[cfg(test)]

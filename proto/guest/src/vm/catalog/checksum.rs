@@ -74,10 +74,10 @@ impl Checksum {
         let checksums = entries.into_iter().map(|(_, checksum)| checksum);
         let mut strongest: BTreeSet<Self> =
             checksums.filter(|checksum| checksum.is_sha512() == has_sha512).collect();
-        let file_name = format!("{file_name:.140}");
+        let shortened_name = format!("{file_name:.140}");
         match strongest.pop_first() {
-            None => Err(ChecksumError::NotListed(file_name)),
-            Some(_) if !strongest.is_empty() => Err(ChecksumError::Ambiguous(file_name)),
+            None => Err(ChecksumError::NotListed(shortened_name)),
+            Some(_) if !strongest.is_empty() => Err(ChecksumError::Ambiguous(shortened_name)),
             Some(checksum) => Ok(checksum),
         }
     }

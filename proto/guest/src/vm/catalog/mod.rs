@@ -25,6 +25,7 @@ pub struct CatalogEntry {
     pub needs_x86_64_v3: bool,
     /// The host and the path of the directory with both files.
     directory: &'static str,
+    /// Both file names are empty for a container, whose files are found in the index.
     file: &'static str,
     checksum_file: &'static str,
 }
@@ -238,7 +239,8 @@ pub fn find(name: &str) -> Option<&'static CatalogEntry> {
 /// entry's name, such as `debian-13-march.qcow2`.
 pub fn find_origin(image: &str) -> Option<&'static CatalogEntry> {
     let file = lowercase_file_name(image);
-    if file.contains(CONTAINER_SUFFIX) || file.contains(".tar") {
+    let is_for_containers = file.contains(CONTAINER_SUFFIX) || file.contains(".tar");
+    if is_for_containers {
         return None;
     }
     CATALOG.iter().find(|entry| match file.strip_prefix(entry.name) {

@@ -124,6 +124,7 @@ impl Outages {
     }
 }
 
+/// Returns whether a listing can lack the guest only because its engine is still starting.
 fn is_listed_late(id: &VmId) -> bool {
     id.capabilities().is_listed_late
 }

@@ -14,6 +14,8 @@ use crate::vm::names::VmId;
 pub const CONFIG_BYTES_MAX: usize = 1 << 20;
 /// A VM with all possible devices has fewer settings.
 const SETTINGS_MAX: usize = 500;
+const KEY_BYTES_MAX: usize = 40;
+const DEVICES_PER_PREFIX_MAX: u8 = 32;
 
 /// The buses of drives, in the order in which Proxmox VE looks for a boot disk.
 pub const DRIVE_BUSES: [&str; 4] = ["ide", "scsi", "virtio", "sata"];
@@ -95,7 +97,7 @@ impl PveConfig {
         let separators: &[char] = if line.starts_with("lxc.") { &[':', '='] } else { &[':'] };
         let (key, value) = line.split_once(separators)?;
         let key = key.trim_end();
-        let is_key = (1..=40).contains(&key.len())
+        let is_key = (1..=KEY_BYTES_MAX).contains(&key.len())
             && key
                 .chars()
                 .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_.".contains(c));
@@ -120,7 +122,7 @@ impl PveConfig {
 
     /// Returns the number and the key of each device such as `net0`, in order.
     pub fn numbered(&self, prefix: &str) -> Vec<(u8, String)> {
-        let keys = (0..32).map(|number| (number, format!("{prefix}{number}")));
+        let keys = (0..DEVICES_PER_PREFIX_MAX).map(|number| (number, format!("{prefix}{number}")));
         keys.filter(|(_, key)| self.settings.contains_key(key)).collect()
     }
 

@@ -37,8 +37,11 @@ pub struct ImageImport {
 /// Any name of a file, without its directory and the extensions of compression and archives.
 #[derive(Debug, Clone, Copy)]
 pub struct FileName<'a> {
+    /// The name without its directory, such as `debian.raw.xz`.
     whole: &'a str,
+    /// The same without the extensions of compression and archives: `debian.raw`.
     unpacked: &'a str,
+    /// The same without the extension of a disk or a CD: `debian`.
     stem: &'a str,
     extension: Option<&'static str>,
 }
@@ -87,8 +90,10 @@ impl<'a> FileName<'a> {
 
     /// Returns the name of an image of this format. A name that is valid for it is kept.
     pub fn stored_name(&self, format: ImageFormat) -> ImageName {
+        if format == ImageFormat::Rootfs {
+            return self.rootfs_name("tar");
+        }
         let extension = match self.extension {
-            _ if format == ImageFormat::Rootfs => return self.rootfs_name("tar"),
             Some("img") if format != ImageFormat::Iso => "img",
             _ => format.as_str(),
         };

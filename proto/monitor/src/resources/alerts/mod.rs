@@ -197,8 +197,11 @@ impl Alerts {
         let mut present = BTreeSet::new();
         let mut removable = BTreeSet::new();
         for device in observation.devices {
-            removable.extend(device.is_removable.then(|| alert_id(device.kind, &device.identity)));
-            present.insert(alert_id(device.kind, &device.identity));
+            let id = alert_id(device.kind, &device.identity);
+            if device.is_removable {
+                removable.insert(id.clone());
+            }
+            present.insert(id);
         }
 
         // First the subjects that this observation has no check for, then the checked ones.
@@ -298,8 +301,15 @@ impl Subject {
             Verdict::Well => self.alert = None,
             Verdict::WellAndExpected => (self.alert, self.is_expected) = (None, true),
             Verdict::Recovering if self.is_pending() => self.alert = None,
-            Verdict::Recovering => self.alert.iter_mut().for_each(|alert| alert.is_observed = true),
-            Verdict::Bad(problem) => return self.raise(problem, true, is_due),
+            Verdict::Recovering => {
+                if let Some(alert) = &mut self.alert {
+                    alert.is_observed = true;
+                }
+            }
+            Verdict::Bad(problem) => {
+                let is_observed = true;
+                return self.raise(problem, is_observed, is_due);
+            }
             Verdict::Lost(problem) => return self.on_loss(problem, is_due),
         }
         None
@@ -312,13 +322,17 @@ impl Subject {
         // Unmounting a file system is as normal as unplugging a USB disk.
         let is_unmounted =
             self.kind == AlertKind::ReadOnly && !observation.unresponsive.contains(&self.name);
-        if is_unmounted || self.is_removable && !is_present {
+        let is_unplugged = self.is_removable && !is_present;
+        if is_unmounted || is_unplugged {
             self.is_expected = false;
         } else if let Some(problem) = absence {
-            return self.on_loss(problem, true);
+            let is_due = true;
+            return self.on_loss(problem, is_due);
         }
         self.alert.take_if(|alert| alert.state == AlertState::Pending);
-        self.alert.iter_mut().for_each(|alert| alert.is_observed = false);
+        if let Some(alert) = &mut self.alert {
+            alert.is_observed = false;
+        }
         None
     }
 
@@ -330,9 +344,12 @@ impl Subject {
         // Losing it is worse than any warning that it had, and no better than a failure.
         let level = earlier.unwrap_or(problem.level).max(problem.level);
         let counters = [(LOST.to_owned(), 1)].into();
-        self.raise(Problem { level, counters, ..problem }, false, is_due)
+        let is_observed = false;
+        self.raise(Problem { level, counters, ..problem }, is_observed, is_due)
     }
 
+    /// Records a problem, and returns the message to announce, if any. `is_due` is whether it has
+    /// lasted long enough for a pending alert to become active.
     fn raise(&mut self, problem: Problem, is_observed: bool, is_due: bool) -> Option<String> {
         let alert = self.alert.get_or_insert_with(|| Raised {
             problem: problem.clone(),

@@ -46,7 +46,10 @@ impl Threshold {
     pub fn of_field(name: &str, field: Option<&Value>) -> Option<Self> {
         let default = matches!(name, "alert-disk" | "alert-inodes").then_some(DISK_PERCENT);
         let field = field.unwrap_or(&Value::Null);
-        let above = field["above"].as_f64().or(default).filter(|_| field["disable"] != true)?;
+        if field["disable"] == true {
+            return None;
+        }
+        let above = field["above"].as_f64().or(default)?;
         let clear = field["clear"].as_f64().unwrap_or(above - HYSTERESIS_PERCENT);
         let duration = Duration::from_secs(field["duration"].as_u64().unwrap_or(DURATION_S));
         Some(Self { above, clear: clear.clamp(1.0, above.max(1.0)), duration })
@@ -253,6 +256,7 @@ impl Observation<'_> {
             _ => Verdict::Well,
         };
         let is_delegated = kind == AlertKind::Storage && self.reported_elsewhere.contains(name);
+        // Another node announces a delegated alert, so here it stays pending forever.
         let delay = if is_delegated { Duration::MAX } else { threshold.duration };
         Some(Check { delay, ..Check::new(kind, name, verdict) })
     }
