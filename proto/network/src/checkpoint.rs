@@ -98,7 +98,9 @@ impl Checkpoint {
     pub fn refuse(&mut self, element: Element, reason: String, documents: &Documents) -> bool {
         let is_new = self.refusals.iter().all(|refusal| refusal.element != element);
         let fields = documents.get(element.document()).cloned();
-        self.refusals.extend(is_new.then_some(Refusal { element, reason, fields }));
+        if is_new {
+            self.refusals.push(Refusal { element, reason, fields });
+        }
         is_new
     }
 

@@ -192,6 +192,7 @@ fn vlan_claim(parent: &LinkName, tag: u32) -> String {
     format!("VLAN {tag} on {parent}")
 }
 
+/// Returns whether both take effect on some node. Effective nodes of `None` mean all nodes.
 fn share_a_node(one: &Document, other: &Document, parsed: &Parsed<'_>) -> bool {
     match (one.effective_nodes(parsed), other.effective_nodes(parsed)) {
         (Some(one), Some(other)) => one.iter().any(|node| other.contains(node)),

@@ -18,9 +18,12 @@ pub fn dnsmasq_options(link: &Link) -> Option<Vec<String>> {
     let mut options = Vec::from(fixed.map(str::to_owned));
     options.push(format!("interface={}", link.name));
     // The host's own names, such as one for 127.0.1.1, are wrong for guests.
-    options.extend(link.is_guest_only.then(|| "no-hosts".to_owned()));
+    if link.is_guest_only {
+        options.push("no-hosts".to_owned());
+    }
     options.extend(link.mtu.map(|mtu| format!("dhcp-option=option:mtu,{mtu}")));
     if served.iter().all(|subnet| subnet.dns_server.is_some()) {
+        // Turns off the DNS server of dnsmasq, which no subnet needs.
         options.push("port=0".to_owned());
     }
     if served.iter().any(|subnet| subnet.gateway.address().is_ipv6()) {

@@ -239,10 +239,10 @@ pub fn nodes_by_document(documents: &Documents) -> BTreeMap<&str, Option<Vec<Str
     let entries = documents.iter().filter_map(|(id, fields)| {
         let nodes = match parsed.get(id.as_str())? {
             Ok(document) if broken_reference(document, &parsed, documents).is_none() => {
-                let zone =
+                let topmost =
                     std::iter::successors(Some(document), |child| child.parent(&parsed)).last()?;
                 // A parent is disabled or stored only.
-                if zone.parent_id().is_some() {
+                if topmost.parent_id().is_some() {
                     return None;
                 }
                 document.effective_nodes(&parsed).map(|nodes| nodes.into_iter().cloned().collect())
@@ -286,8 +286,11 @@ pub(super) fn broken_reference(
 ) -> Option<String> {
     let topmost = std::iter::successors(Some(document), |child| child.parent(parsed)).last()?;
     let id = topmost.parent_id()?;
-    let is_off = documents.contains_key(id) && !parsed.contains_key(id);
-    (!is_off).then(|| match topmost.kind {
+    let is_disabled_or_stored_only = documents.contains_key(id) && !parsed.contains_key(id);
+    if is_disabled_or_stored_only {
+        return None;
+    }
+    Some(match topmost.kind {
         Kind::Vnet(_) => format!("its zone {id} does not exist: create it, or choose another zone"),
         _ => format!("its vnet {id} does not exist: create it, or choose another vnet"),
     })

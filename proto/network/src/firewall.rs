@@ -51,16 +51,21 @@ pub fn nft_tables(plan: &Plan) -> [NftTable<'_>; 7] {
             }
         }
         // The other nodes have the same addresses, so what this gateway sends must stay on this node.
-        let bridge =
-            plan.links.iter().find(|other| link.is_anycast && other.name == *link.guest_bridge());
-        for uplink in bridge.iter().flat_map(|bridge| &bridge.ports) {
-            let sender = link.mac_text().filter(|_| !is_bridge(link));
-            let sender = sender.map(|mac| format!("ether saddr {mac} ")).unwrap_or_default();
-            anycast.push((document.as_str(), format!("oifname \"{uplink}\" {sender}drop")));
+        if link.is_anycast
+            && let Some(bridge) = plan.links.iter().find(|other| other.name == *link.guest_bridge())
+        {
+            for uplink in &bridge.ports {
+                let sender = link.mac_text().filter(|_| !is_bridge(link));
+                let sender = sender.map(|mac| format!("ether saddr {mac} ")).unwrap_or_default();
+                anycast.push((document.as_str(), format!("oifname \"{uplink}\" {sender}drop")));
+            }
         }
         // `br_netfilter` takes a frame for a macvlan device for another host's, and has connection
         // tracking confirm it before NAT is set up (`br_nf_local_in` in Linux 6.8).
-        if let Some(mac) = link.mac_text().filter(|_| link.is_anycast && !is_bridge(link)) {
+        if link.is_anycast
+            && !is_bridge(link)
+            && let Some(mac) = link.mac_text()
+        {
             gateways.push((document.as_str(), format!("ether daddr {mac} meta pkttype set host")));
         }
         if link.isolates_ports {
@@ -101,9 +106,11 @@ pub fn guard_table<'p>(
         bridges.iter().map(|bridge| format!("iif {bridge} oif {bridge} accept\n")),
     );
     rules += &format!("iif {{ {} }} oif {{ {} }} drop", index_list(enabled), index_list(all));
-    let rules = documents.first().filter(|_| !enabled.is_empty()).map(|id| (*id, rules));
-    let documents = if rules.is_some() { documents.to_vec() } else { Vec::new() };
-    NftTable { documents, ..table("ip peerage_guard", FORWARD_CHAIN, Vec::from_iter(rules)) }
+    let (documents, table_rules) = match documents.first() {
+        Some(id) if !enabled.is_empty() => (documents.to_vec(), vec![(*id, rules)]),
+        _ => (Vec::new(), Vec::new()),
+    };
+    NftTable { documents, ..table("ip peerage_guard", FORWARD_CHAIN, table_rules) }
 }
 
 fn index_list(indexes: &[u32]) -> String {

@@ -73,6 +73,7 @@ impl<'p> Planner<'p> {
             .collect()
     }
 
+    /// Returns the planned device of a vnet with this name: its bridge, or its anycast device.
     fn bridge(&mut self, vnet: &str) -> Option<&mut Link> {
         self.result.plan.links.iter_mut().find(|link| link.is_of_vnet && link.name.as_str() == vnet)
     }
@@ -108,12 +109,11 @@ impl<'p> Planner<'p> {
         let Some(gateway) = gateway else { return };
         let address = gateway.address;
 
-        let device = match (gateway.is_anycast, gateway.is_legacy) {
-            (true, false) => {
-                self.add_route(&gateway, Some(address.address()));
-                self.add_anycast_device(name, fields.tag.unwrap_or_default(), mtu)
-            }
-            (true, true) if self.has_single_node_gateway(&subnet.vnet) => {
+        let device = if gateway.is_anycast && !gateway.is_legacy {
+            self.add_route(&gateway, Some(address.address()));
+            self.add_anycast_device(name, fields.tag.unwrap_or_default(), mtu)
+        } else {
+            if gateway.is_anycast && self.has_single_node_gateway(&subnet.vnet) {
                 // Its shared MAC address hides the other gateway from the guests on the other nodes.
                 let problem = format!(
                     "a vnet with legacy=true cannot have both a gateway on one node and one on \
@@ -121,9 +121,8 @@ impl<'p> Planner<'p> {
                      {SECTION}{name}"
                 );
                 self.report(id, &problem);
-                name
             }
-            _ => name,
+            name
         };
 
         // In a simple zone every node serves DHCP, so the nodes share the ranges.
@@ -220,6 +219,7 @@ impl<'p> Planner<'p> {
 /// Returns whether an address is the network's or the broadcast address of an IPv4 subnet.
 fn is_reserved(address: Cidr) -> bool {
     let Cidr(IpNet::V4(net)) = address else { return false };
+    // A /31 (RFC 3021) and a /32 have neither.
     net.prefix_len() < 31 && [net.network(), net.broadcast()].contains(&net.addr())
 }
 
@@ -254,13 +254,16 @@ fn input_problem(
     if wants_dhcp && matches!(zone.kind, Kind::Simple { dhcp: false }) {
         return Some(format!("its dhcp-range has no effect: set dhcp=true in {SECTION}{zone_id}"));
     }
-    let problem = if gateway.is_none() && is_simple && subnet.gateway.is_some_and(|ip| ip.is_ipv4())
-    {
+    let has_outside_ipv4_gateway =
+        gateway.is_none() && subnet.gateway.is_some_and(|ip| ip.is_ipv4());
+    let lacks_nat_node = subnet.snat && !has_gateway;
+    let lacks_dhcp_node = wants_dhcp && !serves_dhcp;
+    let problem = if is_simple && has_outside_ipv4_gateway {
         "peerage cannot provide a gateway outside the subnet: route this address yourself, and \
          unset `gateway`"
     } else if gateway.is_none() && (subnet.snat || wants_dhcp) {
         "snat and dhcp-range need a gateway in the subnet: set `gateway`"
-    } else if (subnet.snat && !has_gateway) || (wants_dhcp && !serves_dhcp) {
+    } else if lacks_nat_node || lacks_dhcp_node {
         "in this zone, a single node must provide DHCP (or NAT, for a VLAN): set `nodes` to \
          that node"
     } else {

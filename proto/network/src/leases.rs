@@ -116,8 +116,11 @@ impl Pool {
 
     /// Returns the ranges from which this node leases.
     pub(super) fn own_ranges(&self) -> Vec<DhcpRange> {
+        if self.others.is_empty() {
+            return self.ranges.clone();
+        }
         // A narrower range would end the leases that this node has yet to claim.
-        let Some(own) = self.own.as_ref().filter(|_| !self.others.is_empty()) else {
+        let Some(own) = &self.own else {
             return self.ranges.clone();
         };
         let mut ranges: Vec<DhcpRange> = Vec::new();
@@ -137,7 +140,9 @@ impl Pool {
     pub(super) fn reservations(&self) -> Leases {
         let mut own_leases = Leases::new();
         for (address, client) in self.own.iter().flatten() {
-            if let Some(client) = client.as_ref().filter(|id| !self.is_lost(*address, Some(id))) {
+            if let Some(client) = client
+                && !self.is_lost(*address, Some(client))
+            {
                 own_leases.insert(*address, client.clone());
             }
         }
@@ -175,7 +180,8 @@ impl Pool {
 
         // Half of the addresses stay unclaimed, for the nodes that need more or join later.
         let hosts = self.others.len() as u128 + 1;
-        let wanted = claims.len() + (self.size() / (2 * hosts)).clamp(1, SPARES_MAX) as usize;
+        let spare_count = (self.size() / (2 * hosts)).clamp(1, SPARES_MAX) as usize;
+        let wanted = claims.len() + spare_count;
         let held = self.own.iter().flat_map(BTreeMap::keys).copied();
         let held = held.filter(|address| !self.is_lost(*address, None));
         let taken = BTreeSet::from_iter(self.others.values().flat_map(BTreeMap::keys));
@@ -191,7 +197,8 @@ impl Pool {
         claims
     }
 
-    /// Returns whether another node's claim on an address wins against this node's.
+    /// Returns whether another node's claim on an address wins against this node's. A claim with a
+    /// client is a lease, and one without is a spare address.
     fn is_lost(&self, address: IpAddr, client: Option<&ClientId>) -> bool {
         self.others.iter().any(|(node, claims)| match (claims.get(&address), client) {
             (None, _) | (Some(None), Some(_)) => false,

@@ -59,8 +59,8 @@ struct PathState {
 struct Failure {
     outcome: ProbeOutcome,
     count: u32,
-    since: Duration,
-    latest: Duration,
+    first_at: Duration,
+    latest_at: Duration,
 }
 
 impl PathState {
@@ -78,7 +78,7 @@ impl PathState {
     fn confirmed_failure(&self) -> Option<ProbeOutcome> {
         let failure = self.failure.as_ref()?;
         let is_confirmed = failure.count >= FAILURES_MIN
-            && (self.has_worked || failure.latest >= failure.since + SETUP_GRACE);
+            && (self.has_worked || failure.latest_at >= failure.first_at + SETUP_GRACE);
         is_confirmed.then_some(failure.outcome)
     }
 
@@ -94,13 +94,14 @@ impl PathState {
     fn next_address(&self, peer: &TunnelPeer) -> IpAddr {
         let others =
             Vec::from_iter(peer.candidates.iter().filter(|address| **address != self.address));
-        let other = match &self.failure {
-            _ if self.rounds.is_multiple_of(2) || others.is_empty() => None,
-            Some(failure) if self.has_worked && failure.count < FAILURES_MIN => None,
-            Some(_) => Some(*others[self.rounds / 2 % others.len()]),
-            None => peer.mesh_path,
-        };
-        other.unwrap_or(self.address)
+        if self.rounds.is_multiple_of(2) || others.is_empty() {
+            return self.address;
+        }
+        match &self.failure {
+            Some(failure) if self.has_worked && failure.count < FAILURES_MIN => self.address,
+            Some(_) => *others[self.rounds / 2 % others.len()],
+            None => peer.mesh_path.unwrap_or(self.address),
+        }
     }
 }
 
@@ -185,8 +186,8 @@ impl TunnelMonitor {
                 outcome => {
                     let earlier = state.failure.as_ref();
                     let count = earlier.map_or(1, |failure| failure.count.saturating_add(1));
-                    let since = earlier.map_or(now, |failure| failure.since);
-                    state.failure = Some(Failure { outcome, count, since, latest: now });
+                    let first_at = earlier.map_or(now, |failure| failure.first_at);
+                    state.failure = Some(Failure { outcome, count, first_at, latest_at: now });
                 }
             }
             // A trial of another address must not delay the check of the one in use.
@@ -269,10 +270,8 @@ fn list_peers(peers: Vec<&TunnelPeer>) -> String {
 }
 
 fn describe_peer(peer: &TunnelPeer) -> String {
-    match peer.id == peer.name {
-        true => peer.name.clone(),
-        false => format!("{} ({})", peer.name, peer.address),
-    }
+    let is_member = peer.id != peer.name;
+    if is_member { format!("{} ({})", peer.name, peer.address) } else { peer.name.clone() }
 }
 
 fn describe_failure(tunnel: &Tunnel, outcome: ProbeOutcome, peers: &str) -> String {

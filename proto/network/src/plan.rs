@@ -240,7 +240,8 @@ pub enum LinkKind {
     },
 }
 
-/// Returns the bytes that VXLAN adds to a guest's IP packet.
+/// Returns the bytes that VXLAN adds to a guest's IP packet: the inner Ethernet header (14), VXLAN (8),
+/// UDP (8), and IPv4 (20) or IPv6 (40).
 pub const fn vxlan_overhead(is_ipv6: bool) -> u32 {
     if is_ipv6 { 70 } else { 50 }
 }
@@ -402,7 +403,7 @@ impl TryFrom<String> for Keyword {
     fn try_from(word: String) -> Result<Self, Self::Error> {
         let is_valid = word.starts_with(|c: char| c.is_ascii_alphanumeric())
             && word.chars().all(|c| c.is_ascii_alphanumeric() || ".+-".contains(c));
-        is_valid.then_some(Self(word)).ok_or("it is not a single word")
+        if is_valid { Ok(Self(word)) } else { Err("it is not a single word") }
     }
 }
 

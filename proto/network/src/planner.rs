@@ -97,6 +97,7 @@ impl Planner<'_> {
 
     fn add_device(&mut self, id: &str, document: &Document) {
         if let Kind::Vxlan { peers: Some(_), .. } = document.kind {
+            // With `peers`, the vnet argument is unused, so the zone stands in for it.
             let ends = tunnels::named_hosts(document, document, self.parsed, self.cluster.hosts());
             let unknown = ends.iter().find_map(|host| tunnels::unknown_name_problem(host));
             if let Some(problem) = unknown {
@@ -117,7 +118,8 @@ impl Planner<'_> {
                 primary: primary.clone(),
             },
             Kind::VlanInterface { vlan_raw_device, vlan_id, .. } => {
-                vlan(vlan_raw_device, *vlan_id, false)
+                let is_nested = false;
+                vlan(vlan_raw_device, *vlan_id, is_nested)
             }
             _ => return,
         };
@@ -145,7 +147,8 @@ impl Planner<'_> {
         let mut mtu = vnet_mtu(zone, document, 0);
         let uplink = match (&zone.kind, vnet.tag) {
             (Kind::Vlan { bridge }, Some(tag)) => {
-                Some(self.add_uplink(id, vlan(bridge, tag, false), mtu))
+                let is_nested = false;
+                Some(self.add_uplink(id, vlan(bridge, tag, is_nested), mtu))
             }
             (Kind::Qinq { bridge, tag: outer_tag, vlan_protocol }, tag) => {
                 let parent = bridge.clone();
@@ -155,7 +158,8 @@ impl Planner<'_> {
                 let outer = self.add_uplink(&vnet.zone, outer, None);
                 if let Some(tag) = tag {
                     mtu = vnet_mtu(zone, document, VLAN_TAG_BYTES);
-                    Some(self.add_uplink(id, vlan(&outer, tag, true), mtu))
+                    let is_nested = true;
+                    Some(self.add_uplink(id, vlan(&outer, tag, is_nested), mtu))
                 } else {
                     Some(outer)
                 }
@@ -240,9 +244,13 @@ impl Planner<'_> {
     }
 }
 
+/// Returns the MTU that the zone sets, or else what the underlay leaves. A legacy vnet has no default.
 fn vnet_mtu(zone: &Document, vnet: &Document, overhead: u32) -> Option<u32> {
+    if zone.mtu.is_some() || vnet.is_legacy() {
+        return zone.mtu;
+    }
     let underlay_mtu = vnet.record.map_or(ETHERNET_MTU, |record| record.underlay_mtu);
-    zone.mtu.or((!vnet.is_legacy()).then(|| underlay_mtu.saturating_sub(overhead)))
+    Some(underlay_mtu.saturating_sub(overhead))
 }
 
 fn vlan(parent: &LinkName, id: u32, is_nested: bool) -> LinkKind {

@@ -82,7 +82,7 @@ pub fn record_edits(
     let mut after = before.clone();
     after.extend(written.clone());
     after.retain(|_, fields| !fields.is_empty());
-    let old = documents::parse(&before);
+    let parsed_before = documents::parse(&before);
     let enabled = without_disable(&after);
     let hosts = underlay.hosts();
     let parsed = documents::parse(&enabled);
@@ -90,9 +90,10 @@ pub fn record_edits(
     // A record is decided when its document is created, moves to another zone, or is adopted.
     let records = written.keys().filter_map(|id| {
         let document = parsed.get(id.as_str())?.as_ref().ok()?;
+        // `is_adopted` means that the document is older than its first record.
         let is_adopted = before.contains_key(id)
             && stored_record(replica, id).is_none_or(|record| record.is_adopted);
-        let was_legacy = old
+        let was_legacy = parsed_before
             .get(id.as_str())
             .is_none_or(|document| document.as_ref().is_ok_and(Document::is_legacy));
         let adopts = was_legacy
@@ -125,7 +126,9 @@ fn field<'d>(documents: &'d Documents, id: &str, name: &str) -> Option<&'d Value
 /// Returns the documents as they will be once they are enabled.
 fn without_disable(documents: &Documents) -> Documents {
     let mut documents = documents.clone();
-    documents.values_mut().for_each(|fields| drop(fields.remove("disable")));
+    for fields in documents.values_mut() {
+        fields.remove("disable");
+    }
     documents
 }
 
@@ -161,7 +164,7 @@ fn decide_record(
             let mtus = addresses.into_iter().filter_map(|address| underlay.route_mtu(address));
             let mtu = mtus.filter(|mtu| *mtu < u16::MAX.into()).min();
             // This host's jumbo frames say nothing about the others'. Running guests keep theirs.
-            if is_adopted { mtu } else { mtu.min(Some(ETHERNET_MTU)) }
+            if is_adopted { mtu } else { mtu.map(|mtu| mtu.min(ETHERNET_MTU)) }
         }
         _ => None,
     };

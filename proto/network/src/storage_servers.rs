@@ -51,10 +51,10 @@ pub fn storage_servers<'f>(
 
 /// Returns the hosts of a storage, which may name a port themselves, each with a default port.
 fn endpoints(fields: &BTreeMap<String, Value>) -> Vec<(&str, u16)> {
-    let option = text(fields, "options")
+    let port_in_options = text(fields, "options")
         .split(',')
         .find_map(|one| one.trim().strip_prefix("port=")?.parse().ok());
-    let field = fields.get("port").and_then(|port| port.as_u64()?.try_into().ok());
+    let port_in_field = fields.get("port").and_then(|port| port.as_u64()?.try_into().ok());
     let (hosts, default_ports): (Vec<&str>, &[u16]) = match text(fields, "type") {
         "nfs" => (vec![text(fields, "server")], &[NFS_PORT]),
         "cifs" => (vec![text(fields, "server")], &SMB_PORTS),
@@ -69,7 +69,7 @@ fn endpoints(fields: &BTreeMap<String, Value>) -> Vec<(&str, u16)> {
 
     let mut endpoints = Vec::new();
     for host in hosts {
-        for port in default_ports.iter().copied().chain(option).chain(field) {
+        for port in default_ports.iter().copied().chain(port_in_options).chain(port_in_field) {
             endpoints.push((host, port));
         }
     }

@@ -51,7 +51,7 @@ pub(super) struct TunnelEnds {
 }
 
 /// Returns the ends of a vnet's tunnel, this node included. An entry of `peers` that is an address
-/// has only that address, and one that names nothing has none.
+/// has only that address, and one that names nothing has none. An end that is no member has an empty ID.
 pub(super) fn named_hosts<'h>(
     vnet: &Document,
     zone: &Document,
@@ -83,10 +83,15 @@ fn resolve_peer<'h>(
 /// Returns whether the zone's own fields ask for IPv6, if they decide the family.
 pub(super) fn configured_family(zone: &Document) -> Option<bool> {
     let Kind::Vxlan { peers, family, .. } = &zone.kind else { return None };
+    if let Some(family) = family {
+        return Some(family == "ipv6");
+    }
     let listed = peers.iter().flatten().filter_map(|text| text.parse::<IpAddr>().ok());
     let (ipv6, ipv4): (Vec<_>, Vec<_>) = listed.partition(IpAddr::is_ipv6);
-    let of_listed = (ipv6.len() + ipv4.len() > 0).then_some(ipv6.len() > ipv4.len());
-    family.as_ref().map(|family| family == "ipv6").or(of_listed)
+    if ipv6.is_empty() && ipv4.is_empty() {
+        return None;
+    }
+    Some(ipv6.len() > ipv4.len())
 }
 
 /// Returns whether IPv6 reaches more ends than IPv4.
@@ -147,7 +152,9 @@ pub(super) fn tunnel_ends(
                 IpAddr::V4(ip) if chooser.is_unique(address) => Some(*ip),
                 _ => None,
             });
-        let link_local = (!host.id.is_empty()).then(|| host.link_local());
+        let is_member = !host.id.is_empty();
+        let link_local = is_member.then(|| host.link_local());
+        let is_ipv6_only = is_ipv6 && ipv4.is_none();
         result.peers.push(TunnelPeer {
             id: peer_id.clone(),
             name: host.name.clone(),
@@ -155,7 +162,7 @@ pub(super) fn tunnel_ends(
             mesh_path: chooser.mesh_path(host).filter(|address| candidates.contains(address)),
             candidates,
             probe_targets: link_local.into_iter().chain(ipv4).collect(),
-            may_be_silent: is_legacy && (link_local.is_none() || is_ipv6 && ipv4.is_none()),
+            may_be_silent: is_legacy && (!is_member || is_ipv6_only),
             is_offline: host.is_offline,
         });
     }
@@ -212,9 +219,11 @@ impl AddressChooser<'_> {
 }
 
 fn is_own(cluster: &Cluster, host: &Host) -> bool {
-    host.id == cluster.me.id
-        || host.id.is_empty()
-            && host.addresses.iter().any(|address| cluster.own_addresses.contains(address))
+    if host.id == cluster.me.id {
+        return true;
+    }
+    let is_member = !host.id.is_empty();
+    !is_member && host.addresses.iter().any(|address| cluster.own_addresses.contains(address))
 }
 
 /// Counts the members that have each address. Virtual machines often share that of a NAT uplink.
@@ -229,6 +238,7 @@ fn count_owners(cluster: &Cluster) -> BTreeMap<IpAddr, usize> {
     owners
 }
 
+/// Returns the length of the common prefix, in whole bytes.
 fn common_bytes(one: IpAddr, other: IpAddr) -> u32 {
     match (one, other) {
         (IpAddr::V4(one), IpAddr::V4(other)) => {

@@ -147,6 +147,7 @@ impl RolloutRecords {
         let limit_ms = now_ms.saturating_add(MISSED_TURN_MS);
         let since_ms =
             ends.chain([control.since_ms]).filter(|ms| *ms <= limit_ms).max().unwrap_or(0);
+        // A step of the current attempt that is unfinished and holds no lease has failed.
         match step.filter(|step| step.attempt >= control.attempt) {
             Some(step) => progress.failure = Some(step.failure()),
             None if cancelled_by.is_some() => {}
@@ -250,10 +251,10 @@ impl RolloutRecords {
     /// shows a wrong clock. That may be the local one, so only a cancellation overrides the lease.
     fn holds_lease(&self, step: &Step, now_ms: u64) -> bool {
         let is_misdated = is_in_future(step.lease_until_ms.saturating_sub(REBOOT_MS), now_ms);
-        let is_wanted = self
+        let is_of_uncancelled_rollout = self
             .latest
             .as_ref()
             .is_some_and(|rollout| rollout.id == step.rollout && rollout.cancelled_by.is_none());
-        step.is_active(now_ms) && (is_wanted || !is_misdated)
+        step.is_active(now_ms) && (is_of_uncancelled_rollout || !is_misdated)
     }
 }

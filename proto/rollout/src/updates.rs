@@ -106,6 +106,7 @@ pub fn parse_apt_simulation(output: &str) -> Transaction {
     }
 }
 
+/// Parses `Inst NAME [INSTALLED] (AVAILABLE ORIGIN [ARCH])`. A new package has no `[INSTALLED]`.
 fn parse_installation(line: &str) -> Option<PackageUpdate> {
     let (package, candidate) = line.strip_prefix("Inst ")?.split_once(" (")?;
     let (name, installed) = package.split_once(' ').unzip();
@@ -118,6 +119,7 @@ fn parse_installation(line: &str) -> Option<PackageUpdate> {
     })
 }
 
+/// Parses `Remv NAME [INSTALLED]` or `Purg NAME [INSTALLED]`.
 fn parse_removal(line: &str) -> Option<PackageRemoval> {
     let mut words = line.strip_prefix("Remv ").or(line.strip_prefix("Purg "))?.split(' ');
     let name = words.next()?.to_owned();
@@ -136,6 +138,7 @@ pub fn parse_dnf_check_update(output: &str) -> Transaction {
     let mut last_new = None;
     for line in output.lines() {
         is_obsoleting |= line.starts_with("Obsoleting ");
+        // A row has three columns. An indented line continues a row that has fewer.
         if !line.starts_with(' ') || row.len() >= 3 {
             row.clear();
             is_indented = line.starts_with(' ');
@@ -191,6 +194,7 @@ pub struct JobStatus {
     /// Whether it has failed before it changed any package.
     pub is_host_unchanged: bool,
     lines: VecDeque<String>,
+    /// Counts the dropped lines too.
     line_count: usize,
 }
 

@@ -80,6 +80,7 @@ pub fn new_violations(path: &str, before: &Fields, after: &Fields) -> Vec<Violat
     let Some(section) = Section::of(path) else { return new };
     let of_type = section.type_of(before);
     let fixed = section.rules(of_type).filter(|rule| rule.fixed).map(|rule| rule.name);
+    // The type of a typed document is immutable too.
     let fixed = fixed.chain(of_type.map(|_| TYPE));
     for name in fixed {
         if let Some(old) = before.get(name)
@@ -250,8 +251,9 @@ pub(super) fn describe_kind(kind: &Kind) -> KindDescription {
         }
         Kind::Group(rules) => {
             let names: Vec<_> = rules.iter().map(|rule| rule.name).collect();
-            let first = rules.iter().take(1).filter(|rule| !rule.required);
-            let shown = first.chain(rules.iter().filter(|rule| rule.required));
+            // The example has the first field and all required ones.
+            let first_if_optional = rules.iter().take(1).filter(|rule| !rule.required);
+            let shown = first_if_optional.chain(rules.iter().filter(|rule| rule.required));
             let example = shown.map(|rule| {
                 (rule.name.to_owned(), parse_example(&describe_kind(&rule.kind).example))
             });
@@ -282,7 +284,8 @@ fn parse_example(example: &str) -> Value {
     serde_json::from_str(example).unwrap_or_else(|_| Value::String(example.to_owned()))
 }
 
-/// Returns the closest known name, if its edit distance is at most two.
+/// Returns the closest known name, if its edit distance is at most two, and less than the
+/// length of `name`.
 fn closest_name(
     name: &str,
     candidates: impl Iterator<Item = &'static str>,

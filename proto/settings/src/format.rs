@@ -54,7 +54,8 @@ impl Form {
 
     /// Returns whether the format allows multiple lines.
     pub fn has_lines(&self) -> bool {
-        self.fits("two\nlines") || self.example.starts_with("-----")
+        let is_pem = self.example.starts_with("-----");
+        self.fits("two\nlines") || is_pem
     }
 
     /// Returns whether `text` is valid in this format.
@@ -204,8 +205,9 @@ pub(super) const EMAIL: &Form = &Form::new("an e-mail address", "admin@example.o
 pub(super) const MAC_PREFIX: &Form =
     &Form::new("the beginning of a unicast MAC address, 1 to 3 bytes", "BC:24:11", |text| {
         let bytes: Vec<_> = text.split(':').map(|byte| u8::from_str_radix(byte, 16)).collect();
-        let is_whole = text.split(':').all(|byte| byte.len() == 2 && !byte.starts_with('+'));
-        is_whole && bytes.len() <= 3 && matches!(bytes[..], [Ok(first), ..] if first & 1 == 0)
+        let has_digit_pairs = text.split(':').all(|byte| byte.len() == 2 && !byte.starts_with('+'));
+        let is_unicast = matches!(bytes[..], [Ok(first), ..] if first & 1 == 0);
+        has_digit_pairs && bytes.len() <= 3 && is_unicast
     })
     .spelled(spelling::mac_prefix)
     .usable_if(usable::mac_prefix);
@@ -298,8 +300,9 @@ pub(super) const PROXY_EXCEPTION: &Form =
     &Form::new("a domain, an IP address or a network", "example.org", |text| {
         let (host, prefix) = text.split_once('/').unwrap_or((text, "0"));
         let domain = text.strip_prefix('.').unwrap_or(text);
-        (host.parse::<IpAddr>().is_ok() && prefix.parse::<u8>().is_ok_and(|bits| bits <= 128))
-            || domain.parse::<HostName>().is_ok()
+        let is_ip_or_network =
+            host.parse::<IpAddr>().is_ok() && prefix.parse::<u8>().is_ok_and(|bits| bits <= 128);
+        is_ip_or_network || domain.parse::<HostName>().is_ok()
     })
     .spelled(|text| spelling::trim(text).trim_start_matches("*.").to_ascii_lowercase());
 

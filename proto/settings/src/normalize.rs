@@ -37,7 +37,9 @@ const ALIASES_MAX: usize = 16;
 /// `stored`. A value that equals the stored one stays, so applying an export changes nothing.
 pub fn normalize_fields(path: &str, stored: &Fields, set: &mut BTreeMap<String, Value>) {
     let Some(section) = Section::of(path) else { return };
-    if let Some(Value::String(name)) = set.get_mut(TYPE).filter(|_| !section.types.is_empty()) {
+    if !section.types.is_empty()
+        && let Some(Value::String(name)) = set.get_mut(TYPE)
+    {
         let types = Vec::from_iter(section.types.iter().map(|of_type| of_type.name));
         *name = normalize_choice(&types, name);
     }
@@ -67,7 +69,8 @@ pub fn normalize_fields(path: &str, stored: &Fields, set: &mut BTreeMap<String, 
 
     for rule in rules {
         let Some(value) = set.get_mut(rule.name) else { continue };
-        if stored.get(rule.name) != Some(&&*value) && !is_sealed(value) {
+        let is_unchanged = stored.get(rule.name) == Some(&&*value);
+        if !is_unchanged && !is_sealed(value) {
             *value = normalize_field(section, rule, value.take());
         }
     }
@@ -108,9 +111,11 @@ fn normalize(kind: &Kind, value: Value) -> Value {
             map.into()
         }
         (Kind::Named(_) | Kind::Group(_), Value::String(text)) => {
-            match parse_json(&text)
-                .or_else(|| parse_properties(&text).filter(|_| matches!(kind, Kind::Group(_))))
-            {
+            let mut parsed = parse_json(&text);
+            if parsed.is_none() && matches!(kind, Kind::Group(_)) {
+                parsed = parse_properties(&text);
+            }
+            match parsed {
                 Some(map) => normalize(kind, Value::Object(map)),
                 None => text.into(),
             }

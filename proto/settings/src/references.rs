@@ -39,16 +39,16 @@ pub fn nodes(path: &str, fields: &Fields) -> Vec<(String, String)> {
     found
 }
 
-/// Returns a field's value with each node reference mapped through `name`, or `None` if the field
+/// Returns a field's value with each node reference mapped through `rename`, or `None` if the field
 /// cannot refer to nodes.
 pub fn map_node_refs(
     path: &str,
     field: &str,
     value: &Value,
-    name: &dyn Fn(&str) -> String,
+    rename: &dyn Fn(&str) -> String,
 ) -> Option<Value> {
     let rule = Section::of(path)?.rule(field).filter(|rule| can_reference_nodes(&rule.kind))?;
-    Some(map_node_names(&rule.kind, value, name))
+    Some(map_node_names(&rule.kind, value, rename))
 }
 
 /// Returns whether a value of this kind can refer to a document of `section`.
@@ -69,15 +69,16 @@ fn can_reference_nodes(kind: &Kind) -> bool {
     }
 }
 
-fn map_node_names(kind: &Kind, value: &Value, name: &dyn Fn(&str) -> String) -> Value {
+fn map_node_names(kind: &Kind, value: &Value, rename: &dyn Fn(&str) -> String) -> Value {
     match (kind, value) {
-        (Kind::Node, Value::String(node)) => Value::String(name(node)),
+        (Kind::Node, Value::String(node)) => Value::String(rename(node)),
         (Kind::List(each), Value::Array(values)) => {
-            values.iter().map(|value| map_node_names(each, value, name)).collect()
+            values.iter().map(|value| map_node_names(each, value, rename)).collect()
         }
         (Kind::Named(each), Value::Object(fields)) => {
-            let named =
-                fields.iter().map(|(key, value)| (key.clone(), map_node_names(each, value, name)));
+            let named = fields
+                .iter()
+                .map(|(key, value)| (key.clone(), map_node_names(each, value, rename)));
             Value::Object(named.collect())
         }
         _ => value.clone(),

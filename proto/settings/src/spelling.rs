@@ -51,9 +51,11 @@ pub(super) fn url(text: &str) -> String {
     let mut compact = String::new();
     let text = trim(text);
     for part in text.split_inclusive("}}") {
-        match part.split_once("{{").filter(|_| part.ends_with("}}")) {
-            Some((before, inner)) => compact.extend([before, "{{", &inner.replace(' ', "")]),
-            None => compact += part,
+        match part.split_once("{{") {
+            Some((before, inner)) if part.ends_with("}}") => {
+                compact.extend([before, "{{", &inner.replace(' ', "")])
+            }
+            _ => compact += part,
         }
     }
     let Some((scheme, rest)) = compact.split_once("://") else { return compact };
@@ -66,7 +68,8 @@ pub(super) fn url_path(text: &str) -> String {
     let mut path = String::new();
     for c in text.trim().chars() {
         if !c.is_ascii() || " <>`".contains(c) {
-            path += &url_encoded(&c.to_string(), false);
+            let keep_slashes = false;
+            path += &url_encoded(&c.to_string(), keep_slashes);
         } else {
             path.push(c);
         }
@@ -88,6 +91,7 @@ pub(super) fn email(text: &str) -> String {
     authority(address.strip_prefix("mailto:").unwrap_or(address))
 }
 
+/// Rewrites `0o640` and `0o0640` to `0640`.
 pub(super) fn mode(text: &str) -> String {
     let text = trim(text);
     let Some(digits) = text.strip_prefix("0o") else { return text };
@@ -129,9 +133,12 @@ pub(super) fn parse_switch(text: &str) -> Option<bool> {
 }
 
 pub(super) fn yes_no_or_path(text: &str) -> String {
+    if ["true", "false", "1", "0"].contains(&text) {
+        return text.to_owned();
+    }
     match parse_switch(text) {
-        _ if ["true", "false", "1", "0"].contains(&text) => text.to_owned(),
-        Some(flag) => if flag { "yes" } else { "no" }.to_owned(),
+        Some(true) => "yes".to_owned(),
+        Some(false) => "no".to_owned(),
         None => trim(text),
     }
 }
@@ -153,8 +160,11 @@ pub(super) fn parse_integer(text: &str) -> Option<i64> {
 pub(super) fn parse_seconds(text: &str) -> Option<i64> {
     // A month has no fixed length.
     let has_months = text.contains('M') || text.contains("month");
-    let duration = humantime::parse_duration(text.trim()).ok().filter(|_| !has_months)?;
-    duration.as_secs().try_into().ok().filter(|_| duration.subsec_nanos() == 0)
+    let duration = humantime::parse_duration(text.trim()).ok()?;
+    if has_months || duration.subsec_nanos() != 0 {
+        return None;
+    }
+    duration.as_secs().try_into().ok()
 }
 
 /// Splits a list whose items contain no spaces.

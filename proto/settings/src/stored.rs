@@ -58,11 +58,11 @@ pub fn last_valid_state(path: &Path, document: &Document) -> Option<BTreeMap<Fie
         for conflict in &conflicts {
             let losing_side =
                 conflict.losers.iter().find(|side| side.change.dot.writer.node == *node);
-            match losing_side.map(|side| &side.value) {
-                Some(Some(value)) => drop(fields.insert(conflict.field.clone(), value.clone())),
-                Some(None) => drop(fields.remove(&conflict.field)),
-                None => {}
-            }
+            let Some(losing_side) = losing_side else { continue };
+            match &losing_side.value {
+                Some(value) => fields.insert(conflict.field.clone(), value.clone()),
+                None => fields.remove(&conflict.field),
+            };
         }
         for violation in violations(path, &fields) {
             if has_two_types && is_of_another_type(path, &violation) {
@@ -80,7 +80,8 @@ pub fn last_valid_state(path: &Path, document: &Document) -> Option<BTreeMap<Fie
 /// `type`, though, a field of another type comes from the other writer and must be dropped.
 fn is_usable(path: &Path, fields: &BTreeMap<Field, Value>, has_two_types: bool) -> bool {
     violations(path, fields).iter().all(|violation| {
-        violation.may_be_newer() && !(has_two_types && is_of_another_type(path, violation))
+        let is_from_other_writer = has_two_types && is_of_another_type(path, violation);
+        violation.may_be_newer() && !is_from_other_writer
     })
 }
 

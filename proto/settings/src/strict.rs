@@ -14,7 +14,8 @@ pub fn unusable_values(section: &Section, fields: &Fields) -> Vec<FieldProblem> 
     let mut problems = Vec::new();
     for rule in section.rules(section.type_of(fields)) {
         let Some(value) = fields.get(rule.name).filter(|value| !is_sealed(value)) else { continue };
-        if value.as_array().is_some_and(Vec::is_empty) && (rule.required || rule.name == "nodes") {
+        let needs_items = rule.required || rule.name == "nodes";
+        if needs_items && value.as_array().is_some_and(Vec::is_empty) {
             let otherwise = if rule.required { "" } else { ", or unset it for all nodes" };
             let message = format!("{} is empty: name at least one{otherwise}", rule.name);
             problems.push(FieldProblem::at(rule.name, message));

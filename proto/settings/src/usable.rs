@@ -108,8 +108,10 @@ pub(super) fn time_zone(text: &str) -> Verdict {
 /// program has converted it to decimal: 0640 becomes 416, which is world-writable.
 pub(super) fn mode(text: &str) -> Verdict {
     let bits = u32::from_str_radix(text, 8).unwrap_or_default();
+    // The permissions of the group or of others that the owner lacks.
     let beyond_owner = (bits >> 3 | bits) & !(bits >> 6) & 0o7;
-    if text.len() == 4 || beyond_owner == 0 {
+    let has_leading_zero = text.len() == 4;
+    if has_leading_zero || beyond_owner == 0 {
         return Ok(());
     }
     let octal = text.parse::<u32>().ok().filter(|decimal| *decimal <= 0o777);
@@ -142,9 +144,11 @@ pub(super) fn email(text: &str) -> Verdict {
 pub(super) fn url(text: &str) -> Verdict {
     let authority = authority_of(text);
     let server = authority.rsplit('@').next().unwrap_or_default();
-    let (name, port) = match server.rsplit_once(':').filter(|_| !server.ends_with(']')) {
-        Some((name, port)) => (name, port.parse::<u16>().ok()),
-        None => (server, Some(80)),
+    let (name, is_port_valid) = match server.rsplit_once(':') {
+        Some((name, port)) if !server.ends_with(']') => {
+            (name, port.parse::<u16>().is_ok_and(|port| port > 0))
+        }
+        _ => (server, true),
     };
     let is_host = match name.strip_prefix('[').and_then(|name| name.strip_suffix(']')) {
         Some(bare) => bare.parse::<Ipv6Addr>().is_ok(),
@@ -152,11 +156,9 @@ pub(super) fn url(text: &str) -> Verdict {
             name.parse::<HostName>().is_ok() || name.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv4())
         }
     };
-    let is_valid = is_host && port.is_some_and(|port| port > 0);
-    require(
-        is_valid || server.contains("{{"),
-        "must name a server as HOST, HOST:PORT or [IPV6]:PORT",
-    )
+    let is_valid = is_host && is_port_valid;
+    let has_placeholder = server.contains("{{");
+    require(is_valid || has_placeholder, "must name a server as HOST, HOST:PORT or [IPV6]:PORT")
 }
 
 pub(super) fn request_url(text: &str) -> Verdict {

@@ -150,6 +150,7 @@ impl MountUnit {
             return MountMatch::Same;
         }
 
+        // Leave out the access options that the active mount does not set at all.
         let mut without_added = wanted;
         without_added.retain(|setting| {
             let name = option_name(setting);
@@ -417,6 +418,7 @@ fn render_credentials(
 }
 
 fn validate_option(field: &str, option: &str) -> Result<String, FieldProblem> {
+    // An option without a value gets one that passes the check.
     let (name, value) = option.split_once('=').unwrap_or((option, "1"));
     if OPTIONS.split(' ').any(|known| known == name) && is_plain_name(value) {
         return Ok(option.to_owned());

@@ -135,7 +135,8 @@ impl Volume {
     }
 }
 
-/// Checks that `value` has only letters, digits, `._-` and the characters in `extra`.
+/// Checks that `value` has only letters, digits, `._-` and the characters in `extra`. It must not
+/// be empty, start with one of `-/@`, or contain `..`.
 pub(crate) fn check_word(field: &str, value: &str, extra: &str) -> Result<(), FieldProblem> {
     let is_valid = value.starts_with(|c: char| !"-/@".contains(c))
         && value

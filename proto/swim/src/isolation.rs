@@ -108,6 +108,7 @@ impl Connectivity {
         let others: Vec<&MemberStatus> = others.into_iter().collect();
         let reach =
             Reach { members: others.len() + 1, reached: count_in(&others, &[State::Alive]) + 1 };
+        let is_alone = reach.reached == 1;
         // A member that sent a leave message is silent because it left or was stopped, not because
         // of the network.
         let expected = others.len() - count_in(&others, &[State::Left]);
@@ -116,17 +117,16 @@ impl Connectivity {
         // moment. They count as evidence of isolation only if no member is reachable; otherwise
         // they might simply have been offline for a long time.
         let down = others.iter().copied().filter(|other| other.state == State::Down);
-        let silent: Vec<_> =
-            down.filter(|other| reach.reached == 1 || !is_never_seen(other)).collect();
+        let silent: Vec<_> = down.filter(|other| is_alone || !is_never_seen(other)).collect();
 
         let is_certain = network.has_no_working_interface()
-            && reach.reached == 1
+            && is_alone
             && count_in(&others, &[State::Suspect, State::Down, State::Unknown]) > 0;
         let failed_together = largest_correlated_group(&silent);
         let is_likely = failed_together >= SILENT_MIN && failed_together * 2 > expected;
         let isolation = (is_certain || is_likely).then(|| Isolation {
             reach,
-            since_the_start: reach.reached == 1
+            since_the_start: is_alone
                 && !silent.is_empty()
                 && silent.iter().copied().all(is_never_seen),
             down: network.down_interfaces(),
@@ -169,14 +169,12 @@ fn is_never_seen(member: &MemberStatus) -> bool {
 impl Isolation {
     /// Returns advice for the operator.
     pub fn hint(&self) -> String {
-        let look = match (self.is_gone, self.down.is_empty()) {
-            (true, _) => {
-                "check this host's network first (`ip address`): the other nodes may be online"
-            }
-            (_, false) => {
-                "check this host's network cable first (`ip link`): the other nodes may be online"
-            }
-            _ => "check this host's network first: the other nodes may be online",
+        let look = if self.is_gone {
+            "check this host's network first (`ip address`): the other nodes may be online"
+        } else if !self.down.is_empty() {
+            "check this host's network cable first (`ip link`): the other nodes may be online"
+        } else {
+            "check this host's network first: the other nodes may be online"
         };
         format!("{look}; {RECONNECT_HINT}")
     }

@@ -95,10 +95,10 @@ impl FromStr for HostName {
             }
         }
         let text = text.to_ascii_lowercase();
-        match text.rsplit('.').next().is_some_and(is_numeric_label) {
-            true => Err(HostNameError::Number),
-            false => Ok(Self(text)),
+        if text.rsplit('.').next().is_some_and(is_numeric_label) {
+            return Err(HostNameError::Number);
         }
+        Ok(Self(text))
     }
 }
 

@@ -60,6 +60,7 @@ pub fn add_status(pool: &mut Pool, text: &str) -> Counters {
         let mut words = row.split_whitespace().skip(1);
         let Some(state) = words.next() else { continue };
         unavailable += u64::from(!["ONLINE", "AVAIL"].contains(&state));
+        // The columns READ, WRITE and CKSUM follow the state.
         let counts = words.take(3).map_while(|word| word.parse::<u64>().ok());
         device_errors = counts.fold(device_errors, u64::saturating_add);
     }
@@ -76,17 +77,16 @@ pub fn add_status(pool: &mut Pool, text: &str) -> Counters {
     if pool.health == Health::Ok {
         let status = text.split_once("\nstatus: ").map(|(_, rest)| rest.replace("\n\t", " "));
         let status = status.as_deref().and_then(|text| text.lines().next());
-        let problem = match status {
-            _ if unavailable > 0 => {
-                Some("a device is unavailable, or a spare is in use".to_owned())
-            }
-            Some(status) if !HARMLESS_STATUSES.iter().any(|harmless| status.contains(harmless)) => {
-                Some(format!("zpool reports: {status:.200}"))
-            }
-            _ if errors != Some("No known data errors") => {
-                Some("`zpool status` does not confirm that the pool is free of errors".to_owned())
-            }
-            _ => None,
+        let problem = if unavailable > 0 {
+            Some("a device is unavailable, or a spare is in use".to_owned())
+        } else if let Some(status) = status
+            && !HARMLESS_STATUSES.iter().any(|harmless| status.contains(harmless))
+        {
+            Some(format!("zpool reports: {status:.200}"))
+        } else if errors != Some("No known data errors") {
+            Some("`zpool status` does not confirm that the pool is free of errors".to_owned())
+        } else {
+            None
         };
         if let Some(problem) = problem {
             pool.add_problem(Health::Warning, problem);

@@ -461,10 +461,7 @@ impl DnsProvider {
             }
         }
         match self {
-            Self::Cloudflare
-                if !(self.has(data, "CF_Token")
-                    || self.has(data, "CF_Key") && self.has(data, "CF_Email")) =>
-            {
+            Self::Cloudflare if !self.has_cloudflare_credentials(data) => {
                 Err(self.missing("CF_Token, or both CF_Key and CF_Email"))
             }
             Self::Gandi
@@ -473,12 +470,17 @@ impl DnsProvider {
             {
                 Err(self.missing("GANDI_LIVEDNS_TOKEN, or the deprecated GANDI_LIVEDNS_KEY"))
             }
-            Self::PowerDns if !self.value(data, "PDNS_Ttl").is_none_or(is_ttl) => {
+            Self::PowerDns if self.value(data, "PDNS_Ttl").is_some_and(|ttl| !is_ttl(ttl)) => {
                 let expected = "a number of seconds, such as 60";
                 Err(ProviderDataError::Malformed { name: "PDNS_Ttl".to_owned(), expected })
             }
             _ => self.base_url(data).map(drop),
         }
+    }
+
+    fn has_cloudflare_credentials(self, data: &BTreeMap<String, String>) -> bool {
+        let has_global_key = self.has(data, "CF_Key") && self.has(data, "CF_Email");
+        has_global_key || self.has(data, "CF_Token")
     }
 
     fn has(self, data: &BTreeMap<String, String>, name: &str) -> bool {

@@ -201,7 +201,10 @@ fn check_object<'v>(
 
 fn check_value(schema: &Value, value: &Value, field_path: &str, violations: &mut Vec<Violation>) {
     // An encrypted secret cannot be inspected; it was validated before encryption.
-    let Some(schema) = schema.as_object().filter(|_| !is_sealed(value)) else { return };
+    if is_sealed(value) {
+        return;
+    }
+    let Some(schema) = schema.as_object() else { return };
     let matches_enum = match schema.get("enum") {
         Some(Value::Array(list)) => {
             list.iter().take(LISTED_MAX).any(|allowed| is_json_equal(allowed, value))
@@ -209,10 +212,8 @@ fn check_value(schema: &Value, value: &Value, field_path: &str, violations: &mut
         _ => true,
     };
     let matches_const = schema.get("const").is_none_or(|allowed| is_json_equal(allowed, value));
-    if !matches_enum
-        || !matches_const
-        || !schema.get("type").is_none_or(|types| has_type(types, value))
-    {
+    let matches_type = schema.get("type").is_none_or(|types| has_type(types, value));
+    if !matches_enum || !matches_const || !matches_type {
         let (expected, example) = describe_schema(&Value::Object(schema.clone()));
         violations.push(wrong_value(field_path, value, &expected, &example));
         return;
@@ -313,6 +314,7 @@ fn is_of_type(value: &Value, name: &Value) -> bool {
         Some("number") => value.is_number(),
         Some("object") => value.is_object(),
         Some("string") => value.is_string(),
+        // An unknown type is a fault of the schema, which `check_schema` reports.
         _ => true,
     }
 }
@@ -325,14 +327,14 @@ fn describe_schema(schema: &Value) -> (String, String) {
     if let Some([first, ..]) = schema.get("enum").and_then(Value::as_array).map(Vec::as_slice) {
         return (format!("one of {}", format_value(&schema["enum"])), format_value(first));
     }
-    let named = match schema.get("type") {
+    let type_name = match schema.get("type") {
         Some(Value::Array(list)) => list.first(),
-        named => named,
+        single => single,
     };
-    let of_type = TYPES.iter().find(|(name, ..)| named.is_some_and(|named| named == name));
+    let of_type = TYPES.iter().find(|(name, ..)| type_name.is_some_and(|wanted| wanted == name));
     let (_, words, example) = of_type.copied().unwrap_or(("", "a value", "\"a text\""));
-    let given = schema.get("examples").and_then(|list| list.get(0)).or(schema.get("default"));
-    (words.to_owned(), given.map_or(example.to_owned(), format_value))
+    let own_example = schema.get("examples").and_then(|list| list.get(0)).or(schema.get("default"));
+    (words.to_owned(), own_example.map_or(example.to_owned(), format_value))
 }
 
 #[cfg(test)]

@@ -150,10 +150,13 @@ impl Liveness {
             self.broadcasts.take_queued_indexes(config::UPDATES_PER_ROUND, &mut self.table);
         let is_small_batch = indexes.len() <= UPDATES_MAX;
         let is_urgent = self.broadcasts.is_urgent;
-        self.broadcasts.is_urgent &= !self.broadcasts.queued.is_empty();
+        if self.broadcasts.queued.is_empty() {
+            self.broadcasts.is_urgent = false;
+        }
 
         let has_down_update = indexes.iter().any(|index| self.table.state(*index) == State::Down);
-        let fanout = if !is_small_batch || (!is_urgent && self.broadcasts.retransmit.is_empty()) {
+        let only_first_sightings = !is_urgent && self.broadcasts.retransmit.is_empty();
+        let fanout = if !is_small_batch || only_first_sightings {
             config::FANOUT_OF_MANY
         } else if has_down_update && self.table.len() > config::DOWN_UPDATE_TO_ALL_THRESHOLD {
             ACTIVE_VIEW_MAX
@@ -216,6 +219,7 @@ impl Liveness {
                 .filter_map(|node| self.known_update(node))
                 .filter(is_relevant)
                 .collect(),
+            // The gossip rounds send the table. If no transfer can start, a sample has to do.
             FeedRequest::All if self.start_table_transfer(node) => Vec::new(),
             FeedRequest::All | FeedRequest::Some => {
                 let from = self.rng.random_range(0..self.table.len());

@@ -3,11 +3,11 @@
 //! ```text
 //! 1 | src 44 | incarnation 2 | dst 44 | kind 1 [| node 44] [| probe 1] [| count 2 | update 47 ...]
 //! 2 | a leave message
-//! 3 | boot 8 | renewal 4 | incarnation 2 | view 4 | mark 4      (a heartbeat)
+//! 3 | boot 8 | renewal 4 | incarnation 2 | view 4 | replica hash 4      (a heartbeat)
 //! ```
 //!
-//! All fields have a fixed size. Newer versions append their additions, such as the [`FeedRequest`]
-//! after an announcement, and older ones skip them.
+//! All fields have a fixed size, given in bytes. Newer versions append their additions, such as
+//! the [`FeedRequest`] after an announcement, and older ones skip them.
 
 use bytes::{Buf, BufMut, TryGetError};
 use peerage_types::id::NodeId;
@@ -34,6 +34,10 @@ const GENERATION_LEN: usize = NodeId::LEN + 8 + 4;
 const HEADER_LEN: usize = 1 + GENERATION_LEN + 2 + GENERATION_LEN + 1;
 const UPDATE_LEN: usize = GENERATION_LEN + 2 + 1;
 const COUNT_LEN: usize = 2;
+
+/// The types of a [`FeedRequest`]. Any other type, or none, means [`FeedRequest::Some`].
+const REQUEST_ALL: u8 = 1;
+const REQUEST_THESE: u8 = 2;
 
 /// The bytes are not a liveness datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -120,9 +124,9 @@ impl Datagram {
         bytes.extend(number);
         // An announcement has an update count of zero, followed by the type of its request.
         match &self.message {
-            Message::Announce(FeedRequest::All) => bytes.put_slice(&[0, 0, 1]),
+            Message::Announce(FeedRequest::All) => bytes.put_slice(&[0, 0, REQUEST_ALL]),
             Message::Announce(FeedRequest::These(nodes)) => {
-                bytes.put_slice(&[0, 0, 2]);
+                bytes.put_slice(&[0, 0, REQUEST_THESE]);
                 nodes.iter().for_each(|node| bytes.put_slice(node.as_bytes()));
             }
             _ if self.updates.is_empty() => {}
@@ -163,8 +167,8 @@ impl Datagram {
         }
         if let Message::Announce(request) = &mut message {
             *request = match rest {
-                [1, ..] => FeedRequest::All,
-                [2, ids @ ..] => {
+                [REQUEST_ALL, ..] => FeedRequest::All,
+                [REQUEST_THESE, ids @ ..] => {
                     let ids = ids.as_chunks().0.iter().take(UPDATES_MAX);
                     FeedRequest::These(ids.copied().map(NodeId).collect())
                 }
@@ -212,6 +216,7 @@ impl Heartbeat {
     }
 }
 
+/// Writes an update. The wire has three states: `Left` is sent as `Down` with a reserved incarnation.
 fn put_update(update: &MemberUpdate, buf: &mut impl BufMut) {
     put_generation(&update.generation, buf);
     let (incarnation, state) = match update.state {

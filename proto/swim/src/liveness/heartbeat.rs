@@ -79,8 +79,9 @@ impl HeartbeatMonitor {
         // If the difference keeps changing, updates are still in transit. If it stays the same,
         // request the table, with exponential backoff.
         let is_retry_due = streak > 1 && streak.is_power_of_two();
-        difference != 0
-            && (is_retry_due || self.view_mismatches.is_multiple_of(config::COMPARE_HEARTBEATS_MAX))
+        let has_waited_too_long =
+            self.view_mismatches.is_multiple_of(config::COMPARE_HEARTBEATS_MAX);
+        difference != 0 && (is_retry_due || has_waited_too_long)
     }
 }
 
@@ -96,7 +97,8 @@ impl Liveness {
     pub fn on_heartbeat_acked(&mut self, now: Now, node: NodeId, rtt: Duration) -> Outputs {
         if self.begin_input(now) && self.is_alive_or_suspect(&node) {
             self.overlay.record_rtt(node, rtt);
-            self.timers.record_probe_result(node, true);
+            let is_answered = true;
+            self.timers.record_probe_result(node, is_answered);
             self.details_mut(node).last_heard = Some(self.now);
             self.on_sign_of_life(node);
         }
@@ -210,6 +212,7 @@ impl Liveness {
         let watched = SIDES.map(|side| self.overlay.monitored_neighbour(side));
         let others =
             self.overlay.active_view().alive.iter().filter(|node| !watched.contains(&Some(**node)));
+        // `None` sorts first, so a member without any contact is chosen before the others.
         let longest_silent = others.min_by_key(|node| {
             let details = self.details.get(node)?;
             details.last_heard.max(details.last_extra_heartbeat)

@@ -99,11 +99,15 @@ impl Liveness {
         let leave = LeaveMessage::parse(datagram).ok_or(LivenessError::Malformed)?;
         let generation = leave.generation;
         let index = self.require_member(&generation)?;
-        self.table.index_of(&from).ok_or(LivenessError::Stranger)?;
+        if self.table.index_of(&from).is_none() {
+            return Err(LivenessError::Stranger);
+        }
         let known = self.table.current_update(index).map(|update| update.generation);
         let forwarded =
             self.details.get(&generation.node).and_then(|details| details.forwarded_leave);
-        if known > Some(generation) || forwarded >= Some(generation) {
+        let is_stale = known.is_some_and(|known| known > generation);
+        let is_duplicate = forwarded.is_some_and(|forwarded| forwarded >= generation);
+        if is_stale || is_duplicate {
             return Ok(());
         }
 
@@ -119,6 +123,7 @@ impl Liveness {
 
         self.details_mut(generation.node).forwarded_leave = Some(generation);
         self.overlay.refresh();
+        // One more than needed, because the sender may be among them.
         let candidates =
             self.overlay.active_view().gossip_targets(FORWARD_FANOUT + 1, &mut self.rng);
         let targets = candidates.into_iter().filter(|node| *node != from).take(FORWARD_FANOUT);

@@ -195,14 +195,16 @@ impl Liveness {
     /// Sets the cluster's members. This node is added to `ring` if it is missing.
     pub fn set_members(&mut self, now: Now, ring: Ring) -> Outputs {
         if self.begin_input(now) {
-            if self.table.len() == 1 {
+            let was_alone = self.table.len() == 1;
+            if was_alone {
                 self.started = self.now;
                 self.timers.raise_health_score(config::initial_health_score(ring.ids().len()));
                 self.begin_startup_view(ring.ids().len());
             }
             let size_before = self.table.len();
             let queued = self.broadcasts.take_queued_nodes(&mut self.table);
-            for node in self.table.set_ring(ring, self.now) {
+            let removed = self.table.set_ring(ring, self.now);
+            for node in removed {
                 self.details.remove(&node);
                 self.timers.cancel_member_timers(node, &ProbeStep::ALL);
                 self.timers.forget_member(node);
@@ -212,7 +214,9 @@ impl Liveness {
                 self.last_join = self.now;
             }
             self.overlay.set_members(self.table.ring().clone(), |index| self.table.presence(index));
-            queued.into_iter().for_each(|node| self.queue_update(node));
+            for node in queued {
+                self.queue_update(node);
+            }
             self.apply_early_updates();
             self.start_discovery();
         }
@@ -234,6 +238,7 @@ impl Liveness {
 
     /// Runs the timers that are due. Call it at or after [`Liveness::next_deadline`].
     pub fn on_timeout(&mut self, now: Now) -> Outputs {
+        // The result does not matter: a node that has left has no timers.
         self.begin_input(now);
         while let Some(timer) = self.timers.pop_due(self.now) {
             // Refresh the active view before each timer, because the previous timer might have

@@ -80,17 +80,18 @@ impl Liveness {
         if !self.accept_sender(src, incarnation, Some(&message)) {
             return Ok(());
         }
-        if message == Message::Feed {
+        let is_from_table = message == Message::Feed;
+        if is_from_table {
             self.send_corrections(from, &updates);
         }
         for update in updates {
-            self.handle_update(from, update, message == Message::Feed);
+            self.handle_update(from, update, is_from_table);
         }
         // The peer addressed an outdated generation of this node, and might be about to declare it
         // down. Any response carries the current generation, so send an empty one if no other is
-        // due.
+        // due. A `Feed` gets no response, to avoid a loop.
         let answers_peer = matches!(message, Message::Ping(_) | Message::Announce(_));
-        if dst != self.generation && !answers_peer && message != Message::Feed {
+        if dst != self.generation && !answers_peer && !is_from_table {
             self.send_message(from, Message::Feed, Vec::new());
         }
         self.respond_to_message(src, message);
@@ -99,7 +100,7 @@ impl Liveness {
 
     /// Records that a member sent a message, and returns whether to process the message. If the
     /// sender's generation is outdated or marked down here, notifies the sender and returns
-    /// `false`.
+    /// `false`. `message` is `None` for a heartbeat.
     fn accept_sender(
         &mut self,
         generation: Generation,
@@ -196,8 +197,10 @@ impl Liveness {
             Message::ForwardedAck(target, _) => {
                 let now = self.now;
                 let details = self.details_mut(target.node);
-                if details.last_heard.is_none_or(|heard_at| heard_at + config::PROBE_TIMEOUT < now)
-                {
+                let is_direct_path_silent = details
+                    .last_heard
+                    .is_none_or(|heard_at| heard_at + config::PROBE_TIMEOUT < now);
+                if is_direct_path_silent {
                     details.relayed_by = Some(src.node);
                 }
                 details.attempts = None;

@@ -160,16 +160,17 @@ impl Liveness {
         // handshakes take seconds, and more dials would only delay them.
         let has_waited =
             self.now >= self.started + config::SEEK_AWAY * self.timers.health_multiplier();
-        let unseen =
+        let unseen_to_contact =
             if alive == 0 && has_waited { self.table.count_in_state(State::Unknown) } else { 0 };
-        let share = ((self.absent_count() + unseen) * config::SEEKERS) as f64 / (alive + 1) as f64;
+        let share = ((self.absent_count() + unseen_to_contact) * config::SEEKERS) as f64
+            / (alive + 1) as f64;
         // Round at random, so that a share below one still takes effect.
         let count = ((share + self.rng.random::<f64>()) as usize).min(config::SEEK_FANOUT);
 
         let rotation = self.members_in_rotation(self.reconnect.last_contacted_absent);
         let indexes = rotation.filter(|index| match self.table.state(*index) {
             State::Down | State::Left => true,
-            State::Unknown => unseen > 0,
+            State::Unknown => unseen_to_contact > 0,
             State::Alive | State::Suspect => false,
         });
         for node in Vec::from_iter(indexes.take(count).map(|index| self.table.node_id_at(index))) {
@@ -179,6 +180,8 @@ impl Liveness {
     }
 
     /// Queries a live member about the members that have not been seen yet.
+    /// Asks for its whole table while the unseen do not fit in a datagram and the backoff allows it, for
+    /// a random sample while most members are unseen, and otherwise by ID.
     fn query_unseen_members(&mut self) {
         let view = self.overlay.active_view();
         let Some(node) = view.alive.choose(&mut self.rng).copied().or(view.next) else { return };
@@ -236,9 +239,10 @@ impl Liveness {
         } else {
             self.reconnect.view_extended_at
         };
-        let earliest = extended_at.map_or(Duration::ZERO, |at| at + config::UNKNOWN_TIMEOUT / 2);
+        let earliest_deadline =
+            extended_at.map_or(Duration::ZERO, |at| at + config::UNKNOWN_TIMEOUT / 2);
         for index in self.unknown_members().collect::<Vec<_>>() {
-            let deadline = (self.table.state_since(index) + timeout).max(earliest);
+            let deadline = (self.table.state_since(index) + timeout).max(earliest_deadline);
             if self.now < deadline {
                 // Check again within one heartbeat interval, because the timeout shrinks as this
                 // host's health recovers.

@@ -68,14 +68,15 @@ impl Liveness {
         // A missed heartbeat is confirmed by our own probe and cannot be forged, so the cooldown
         // does not apply.
         let is_trusted = evidence != Evidence::Missed && now < details.trusted_until;
-        if is_trusted || details.evidence >= Some(evidence) {
+        let is_already_probed = details.evidence.is_some_and(|known| known >= evidence);
+        if is_trusted || is_already_probed {
             return;
         }
         details.evidence = Some(evidence);
         self.probe_indirectly(node);
         self.repeat_probe(node);
 
-        let probe_time = match evidence {
+        let usual_time = match evidence {
             Evidence::Missed => config::INDIRECT_PROBE_TIMEOUT,
             Evidence::Unreachable => config::PROBE_TIMEOUT,
             Evidence::Refused => self.refusal_timeouts(node).probe,
@@ -84,8 +85,8 @@ impl Liveness {
             // No probing time is needed: the node that raised the suspicion has already probed the
             // member, and its port refuses this node too.
             (Evidence::Refused, State::Suspect, _) => Duration::ZERO,
-            (_, _, None) => probe_time.max(config::RTT_UNMEASURED.mul_f64(1.5)),
-            _ => probe_time,
+            (_, _, None) => usual_time.max(config::RTT_UNMEASURED.mul_f64(1.5)),
+            _ => usual_time,
         };
         let factor = self.timers.health_multiplier().max(self.grace_factor(node));
         let deadline = self.now + self.response_timeout(probe_time, &node) * factor;
@@ -115,7 +116,8 @@ impl Liveness {
 
     /// Handles a direct or forwarded response to a probe.
     pub(super) fn on_probe_ack(&mut self, node: NodeId) {
-        self.timers.record_probe_result(node, true);
+        let is_answered = true;
+        self.timers.record_probe_result(node, is_answered);
         self.monitor.stop_awaiting(node);
         self.confirm_alive(node);
     }
@@ -125,7 +127,8 @@ impl Liveness {
     pub(super) fn confirm_alive(&mut self, node: NodeId) {
         let now = self.now;
         let details = self.details_mut(node);
-        if details.evidence > Some(Evidence::Missed) {
+        // The cooldown follows only evidence that can be forged, and a missed heartbeat cannot be.
+        if details.evidence.is_some_and(|evidence| evidence > Evidence::Missed) {
             details.trusted_until = now + config::EVIDENCE_COOLDOWN;
         }
         self.stop_probing(node);
@@ -133,7 +136,8 @@ impl Liveness {
 
     pub(super) fn stop_probing(&mut self, node: NodeId) {
         let details = self.details_mut(node);
-        (details.evidence, details.refusal_reported) = (None, None);
+        details.evidence = None;
+        details.refusal_reported = None;
         self.timers.cancel_member_timers(
             node,
             &[ProbeStep::ProbeMonitored, ProbeStep::RepeatProbe, ProbeStep::Suspect],
@@ -187,7 +191,8 @@ impl Liveness {
         self.timers.cancel_member_timers(node, &[ProbeStep::RepeatProbe]);
         let side = self.monitor.stop_awaiting(node);
         if side.is_some() && evidence != Evidence::Refused {
-            self.timers.record_probe_result(node, false);
+            let is_answered = false;
+            self.timers.record_probe_result(node, is_answered);
         }
         self.apply_update(update.with_state(State::Suspect), Cause::Silence);
         self.ping_suspect(node);
@@ -224,7 +229,7 @@ impl Liveness {
         let Some(update) = self.table.current_update(index) else { return };
         let suspected_at = self.table.state_since(index);
         let details = self.details_mut(node);
-        if details.last_heard > Some(suspected_at)
+        if details.last_heard.is_some_and(|heard_at| heard_at > suspected_at)
             && details.suspicion_extensions < config::SUSPICION_EXTENSIONS_MAX
         {
             details.suspicion_extensions += 1;

@@ -76,7 +76,7 @@ pub(super) struct Table {
     ring: Ring,
     me: RingIndex,
     rows: Vec<Row>,
-    /// The number of other members in each state.
+    /// The number of other members in each state, indexed by `State as usize`.
     counts: [usize; 5],
     /// An order-independent hash of the other members that are alive or suspect: the sum of the
     /// hashes of their generations.
@@ -174,9 +174,13 @@ impl Table {
         let row = &mut self.rows[index];
         self.counts[row.state as usize] -= 1;
         self.counts[update.state as usize] += 1;
-        (row.boot, row.renewal) = (update.generation.boot, update.generation.renewal);
-        (row.incarnation, row.state) = (update.incarnation, update.state);
-        row.flags |= if update.state.is_active() { WAS_ALIVE } else { 0 };
+        row.boot = update.generation.boot;
+        row.renewal = update.generation.renewal;
+        row.incarnation = update.incarnation;
+        row.state = update.state;
+        if update.state.is_active() {
+            row.flags |= WAS_ALIVE;
+        }
         self.view_hash_sum = self.view_hash_sum.wrapping_add(self.view_hash_contribution(index));
     }
 
@@ -188,9 +192,13 @@ impl Table {
     /// Sets whether a row is queued for gossip, and returns the previous value.
     pub(super) fn set_queued(&mut self, index: RingIndex, is_queued: bool) -> bool {
         let flags = &mut self.rows[index].flags;
-        let before = *flags & QUEUED != 0;
-        *flags = *flags & !QUEUED | if is_queued { QUEUED } else { 0 };
-        before
+        let was_queued = *flags & QUEUED != 0;
+        if is_queued {
+            *flags |= QUEUED;
+        } else {
+            *flags &= !QUEUED;
+        }
+        was_queued
     }
 
     /// Returns a hash of the members that are alive or suspect, which is equal on all nodes that

@@ -33,7 +33,8 @@ impl Liveness {
         // These depend on the old state, so they are computed before the update is stored.
         let restarted =
             current.is_some_and(|current| current.generation.boot != update.generation.boot);
-        let is_change = from != update.state || (restarted && update.state == State::Alive);
+        let is_back_from_restart = restarted && update.state == State::Alive;
+        let is_change = from != update.state || is_back_from_restart;
         let reason =
             is_change.then(|| self.transition_reason(index, update.state, restarted, cause));
         let was_monitored = update.state == State::Suspect && self.is_monitoring(node);
@@ -42,8 +43,10 @@ impl Liveness {
         // If this node never saw the member alive, it accepts a report that the member is down
         // without checking. It must not gossip that report, because others would count it as
         // independent confirmation.
-        if update.state.is_active() || (update.state == State::Down && from.is_active()) {
-            self.broadcasts.is_urgent |= current.is_some() || update.state != State::Alive;
+        let went_down = update.state == State::Down && from.is_active();
+        if update.state.is_active() || went_down {
+            let is_first_sighting = current.is_none() && update.state == State::Alive;
+            self.broadcasts.is_urgent |= !is_first_sighting;
             self.broadcasts.enqueue_member(index, &mut self.table);
         }
         if from == State::Suspect {
@@ -97,6 +100,7 @@ impl Liveness {
         } else if matches!(update.state, State::Down | State::Left)
             || update.incarnation >= INCARNATION_LEFT - 1
         {
+            // A higher incarnation refutes only a suspicion, and must stay below `INCARNATION_LEFT`.
             self.renew_generation();
         } else {
             self.incarnation = self.incarnation.max(update.incarnation + 1);
@@ -119,7 +123,8 @@ impl Liveness {
     }
 
     fn adopt_generation(&mut self, generation: Generation) {
-        (self.generation, self.incarnation) = (generation, 0);
+        self.generation = generation;
+        self.incarnation = 0;
         self.queue_urgent_update(generation.node);
         self.reconnect_now();
     }
@@ -176,9 +181,9 @@ impl Liveness {
     fn on_state_changed(&mut self, index: RingIndex, from: State, reason: StateReason) {
         let node = self.table.node_id_at(index);
         let to = self.table.state(index);
-        if (from, to) == (State::Unknown, State::Alive)
-            && self.table.state_since(index) <= self.started
-        {
+        let is_first_sighting = from == State::Unknown && to == State::Alive;
+        let is_of_startup_roster = self.table.state_since(index) <= self.started;
+        if is_first_sighting && is_of_startup_roster {
             self.reconnect.last_first_seen = Some(self.now);
         }
         self.table.set_since(index, self.now);
@@ -188,7 +193,7 @@ impl Liveness {
         }
         // Skip this for a member's first appearance. Most members never change state again, so no
         // extra state is allocated for them.
-        if (from, to) != (State::Unknown, State::Alive) {
+        if !is_first_sighting {
             self.monitor.stop_awaiting(node);
             self.timers.cancel_member_timers(node, &[ProbeStep::ProbeMonitored]);
             match to {
@@ -197,9 +202,13 @@ impl Liveness {
                 _ => self.stop_probing(node),
             }
             let details = self.details_mut(node);
-            (details.reason, details.suspicion_extensions) = (Some(reason.clone()), 0);
+            details.reason = Some(reason.clone());
+            details.suspicion_extensions = 0;
             match to {
-                State::Alive => (details.considered_us_down, details.attempts) = (false, None),
+                State::Alive => {
+                    details.considered_us_down = false;
+                    details.attempts = None;
+                }
                 State::Down | State::Left => details.relayed_by = None,
                 _ => {}
             }

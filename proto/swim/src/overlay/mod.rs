@@ -116,7 +116,8 @@ pub struct Overlay {
     view_max: usize,
     /// Whether the view is limited to [`STARTUP_RINGS`].
     is_starting: bool,
-    /// The presence of each member, by ring index.
+    /// The presence of each member, by ring index. This node counts as away, so that it is never its own
+    /// neighbour.
     presences: Vec<Presence>,
     /// The successor and predecessor on each ring; empty in a full mesh.
     neighbours: Vec<[Option<RingIndex>; 2]>,
@@ -180,7 +181,8 @@ impl Overlay {
 
     /// Limits the active view to a few members while this node starts, or lifts that limit.
     pub(crate) fn set_starting(&mut self, is_starting: bool) {
-        (self.is_starting, self.pending) = (is_starting, PendingRefresh::Search);
+        self.is_starting = is_starting;
+        self.pending = PendingRefresh::Search;
     }
 
     /// Returns whether the active view is limited because this node is starting.
@@ -251,8 +253,9 @@ impl Overlay {
 
     /// Returns the nearest live member on one side of the ring of IDs.
     pub fn monitored_neighbour(&self, side: Side) -> Option<NodeId> {
-        self.monitored[usize::from(side == Side::Before)]
-            .map(|ring_index| self.ring.ids()[ring_index])
+        let [successor, predecessor] = self.monitored;
+        let neighbour = if side == Side::After { successor } else { predecessor };
+        neighbour.map(|ring_index| self.ring.ids()[ring_index])
     }
 
     /// Returns the active view as of the last [`Overlay::refresh`].
@@ -318,8 +321,9 @@ impl Overlay {
         self.pending = self.pending.max(PendingRefresh::List);
         // A member that could not be dialed is considered only for the first ring, the ring of IDs.
         // It must stay a neighbour there, because that ring decides who monitors it.
-        let is_unreached = self.undialable.contains(&self.ring.ids()[ring_index]);
-        let rings = if is_unreached { self.neighbours.len().min(1) } else { self.neighbours.len() };
+        let is_undialable = self.undialable.contains(&self.ring.ids()[ring_index]);
+        let rings =
+            if is_undialable { self.neighbours.len().min(1) } else { self.neighbours.len() };
         for ring in 0..rings {
             // The successor is the fewest steps ahead, and the predecessor the most.
             let origin = position_on_ring(&self.ring, ring, self.me);
@@ -371,6 +375,7 @@ fn position_on_ring(members: &Ring, ring: usize, ring_index: RingIndex) -> u64 {
     }
     let id = leading_bits(&members.ids()[ring_index]);
     let hash = mix64(id ^ mix64(ring as u64));
+    // On a circle ring, the position keeps the prefix of the ID, so the members of a circle are adjacent.
     let bits = circle_bits(members.ids().len());
     let prefix_mask = if ring.is_multiple_of(CIRCLE_RING_EVERY) { !(u64::MAX >> bits) } else { 0 };
     (id & prefix_mask) | (hash & !prefix_mask)

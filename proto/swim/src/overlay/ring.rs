@@ -88,6 +88,7 @@ pub(crate) fn mix64(number: u64) -> u64 {
     number ^ (number >> 31)
 }
 
+/// Scales the first 64 bits of an ID to `0..bucket_count`, which keeps the order of the IDs.
 fn bucket_of_id(node: &NodeId, bucket_count: usize) -> usize {
     ((u128::from(leading_bits(node)) * bucket_count as u128) >> 64) as usize
 }
