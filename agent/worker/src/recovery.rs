@@ -66,14 +66,16 @@ pub(crate) fn recover(worker: &Worker) -> Result<VmOutcome> {
     Ok(VmOutcome::Recovered { removed, problems, is_busy, has_migrations })
 }
 
-/// Redefines the VMs to which 0.3 has given direct I/O on ZFS. Any change corrects that.
+/// Redefines the VMs to which 0.3 has given direct I/O on ZFS. Any change corrects that, even
+/// an empty one.
 fn turn_off_direct_io_on_zfs(worker: &Worker) -> Result<()> {
     for id in worker.state.list(RECORD_EXTENSION)? {
         let Ok(Some(Record { spec: Some(spec), .. })) = worker.state.read(&id) else { continue };
+        // This works on a copy, only to find out whether a disk is affected.
         if direct_io::turn_off_on_zfs(worker.system.as_ref(), &spec, &mut spec.clone()).is_empty() {
             continue;
         }
-        // The VM's health goes on reporting the disk.
+        // A failure is only logged, since the VM's health goes on reporting the disk.
         if let Err(error) = change::change(worker, &id, &VmChanges::default()) {
             warn!(vm = %id, %error, "cannot turn direct I/O off");
         }
@@ -93,7 +95,7 @@ fn sweep_tombstones(worker: &Worker) -> Result<Vec<VmId>> {
             }
             continue;
         }
-        // A removal writes its tombstone before its commit.
+        // A removal writes its tombstone before its commit, so the guest may still exist.
         match backend_for(id.kind()).is_removed(worker, &id) {
             Ok(true) => removed.push(id),
             Ok(false) => {}

@@ -92,7 +92,9 @@ impl<'w> Transaction<'w> {
         qemu_user: QemuUser,
     ) -> Result<Self> {
         if plan.spec.failover.is_some() {
-            lease::checks::check_spec(&worker.state, old, &plan.spec, Some(true))?;
+            // This value skips the check that the VM stores its secrets.
+            let stores_secrets = Some(true);
+            lease::checks::check_spec(&worker.state, old, &plan.spec, stores_secrets)?;
             lease::mark_host_as_user(&worker.state)?;
         }
         worker.system.install_hook(&worker.state)?;
@@ -262,6 +264,7 @@ fn apply_spec(
 
     // The VM can start again once it is redefined, so the records come first. It cannot start while one
     // of its storages is unavailable, and the user must be able to remove the disks on that.
+    // So a refusal is only a warning.
     match ownership::record_disks(worker, &spec, discarded) {
         Err(error) if error.kind == VmErrorKind::Refused => {
             worker.channel.warn_of_error(id, &error)
@@ -418,6 +421,7 @@ pub(crate) fn define_keeping_seed(worker: &Worker, spec: &VmSpec) -> Result<()> 
     let xml = named_definition(worker, spec, &domain_name)?;
     hypervisor.define(&xml)?;
     // A new domain inherits a link that an earlier one of its name has left in libvirt's directory.
+    // That link turns autostart on, so the state is read again.
     let state = if state.is_some() { state } else { hypervisor.state(&spec.id)? };
     // The supervisor starts a VM with failover, once this host has its lease.
     let autostart = spec.onboot && spec.failover.is_none();

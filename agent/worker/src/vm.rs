@@ -289,10 +289,12 @@ impl Vm {
         let Some(domain) = &self.defined else { return Ok(None) };
 
         // A revert to a snapshot with memory brings its definition back, with its generation ID.
+        // So another ID is no edit, but an added or removed one is.
         let mut differences = domain.differences(&self.spec)?;
         differences.retain(|change| {
-            let is_other_id = change.current.is_some() && change.next.is_some();
-            change.item != HardwareItem::GenerationId || !is_other_id
+            let is_replaced = change.current.is_some() && change.next.is_some();
+            let is_other_generation_id = change.item == HardwareItem::GenerationId && is_replaced;
+            !is_other_generation_id
         });
         let mut items: Vec<String> =
             differences.into_iter().map(|change| change.item.to_string()).collect();

@@ -59,7 +59,10 @@ impl BuiltInRole {
     /// Returns the edit that stores a role which 0.4 lacks as a custom role. Without that record, nodes
     /// of 0.4 would ignore a deny rule with the role. This version never reads the record.
     pub fn record_edit(self, stamp: &AuditStamp) -> Option<(Path, Edit)> {
-        let id = self.reserved_id().filter(|_| self == Self::StatusViewer)?;
+        if self != Self::StatusViewer {
+            return None;
+        }
+        let id = self.reserved_id()?;
         let privileges = Some(self.privileges());
         let edit =
             CustomRole::update_edit(None, Some(self.name()), Some(self.comment()), privileges);
@@ -132,6 +135,7 @@ pub struct Access {
     roles: BTreeMap<RoleId, Arc<CustomRole>>,
     grants: BTreeMap<GrantId, Arc<Grant>>,
     tokens: BTreeMap<TokenId, Arc<Token>>,
+    /// The expiry of each revoked session, in milliseconds since the Unix epoch.
     revoked_sessions: BTreeMap<SessionId, u64>,
     pve_hosts: PveHosts,
     realms: Realms,
@@ -463,11 +467,9 @@ impl Access {
 
     fn is_default_replaced(&self, rank: Rank, host: NodeId) -> bool {
         self.grants.values().any(|grant| {
-            let Grantee::Local(class, on) = grant.to else { return false };
-            !grant.forbid
-                && grant.place.is_root()
-                && class == rank
-                && on.is_none_or(|on| on == host)
+            let Grantee::Local(class, only_host) = grant.to else { return false };
+            let applies_to_host = only_host.is_none_or(|only_host| only_host == host);
+            !grant.forbid && grant.place.is_root() && class == rank && applies_to_host
         })
     }
 
@@ -524,7 +526,8 @@ impl Access {
         let expired = self.revoked_sessions.iter().filter(|(_, ends_ms)| **ends_ms <= now_ms);
         let mut expired = Vec::from_iter(expired);
         expired.sort_by_key(|(_, ends_ms)| **ends_ms);
-        expired.truncate((self.revoked_sessions.len() + 1).saturating_sub(REVOKED_SESSIONS_MAX));
+        let excess_count = (self.revoked_sessions.len() + 1).saturating_sub(REVOKED_SESSIONS_MAX);
+        expired.truncate(excess_count);
 
         let unset: BTreeSet<_> =
             expired.iter().map(|(id, _)| parse_field(&id.to_string())).collect();
@@ -644,11 +647,13 @@ fn replace_node_edit(
     // below does not change it.
     let made_on = value_json.as_object_mut()?.remove(MADE_ON);
     let text = value_json.to_string();
+    if !text.contains(from) {
+        return None;
+    }
     // Plain text replacement is safe: 64 hex digits cannot match anything else.
-    let text = text.contains(from).then(|| text.replace(from, to))?;
-    let mut value_json: serde_json::Value = serde_json::from_str(&text).ok()?;
-    value_json.as_object_mut()?.extend(made_on.map(|node| (MADE_ON.to_owned(), node)));
-    Some((path.clone(), set_field_edit(name, value_json)))
+    let mut replaced: serde_json::Value = serde_json::from_str(&text.replace(from, to)).ok()?;
+    replaced.as_object_mut()?.extend(made_on.map(|node| (MADE_ON.to_owned(), node)));
+    Some((path.clone(), set_field_edit(name, replaced)))
 }
 
 #[cfg(test)]

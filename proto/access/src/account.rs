@@ -132,7 +132,8 @@ impl Account {
     pub(super) fn from_record(id: UserId, record: &Record) -> Self {
         let given = record.text(NAME).unwrap_or_default();
         let is_local = !RealmLink::is_in(record);
-        // After a partition, a local user keeps a name that a realm's user has too.
+        // After a partition, a local user keeps a name that a realm's user has too, because
+        // the earlier naming wins.
         let named_at = if is_local { record.written_at(NAME) } else { Hlc::at(u64::MAX) };
         Self {
             id,
@@ -148,6 +149,7 @@ impl Account {
             generation: record.joined_text(GENERATION),
             groups: Groups::from_record(record),
             all_groups: Groups::default(),
+            // A realm's user carries this mark only to be hidden from versions without realms.
             removed: record.concurrent_values(REMOVED).any(|value| value != REALM_MARK),
         }
     }
@@ -220,8 +222,8 @@ pub(super) fn group_with_ancestors(
 /// there is a cycle. The cost grows with the number of groups, not the number of chains.
 pub(super) fn nesting_depth(groups: &BTreeMap<GroupId, Arc<Group>>, id: GroupId) -> usize {
     let above = count_levels(id, |level| {
-        let members = level.iter().filter_map(|id| groups.get(id));
-        members.flat_map(|group| group.groups.maybe.iter().copied()).collect()
+        let level_groups = level.iter().filter_map(|id| groups.get(id));
+        level_groups.flat_map(|group| group.groups.maybe.iter().copied()).collect()
     });
     let below = count_levels(id, |level| {
         let members = groups.iter().filter(|(_, group)| !group.groups.maybe.is_disjoint(level));

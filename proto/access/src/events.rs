@@ -75,13 +75,16 @@ impl Access {
 fn describe_kind_of_change(change: &SignedChange) -> Option<String> {
     let set = &change.set;
     let removes_realm = change.path.as_str().starts_with(REALM_RECORDS) && set.is_empty();
-    if removes_realm || set.get("removed").is_some_and(|value| value != REALM_MARK) {
+    // The realm mark removes nothing: it hides a realm's user from versions without realms.
+    let sets_removed = set.get("removed").is_some_and(|value| value != REALM_MARK);
+    if removes_realm || sets_removed {
         return Some("removed".to_owned());
     }
     if set.contains_key("revoked") {
         return Some("revoked".to_owned());
     }
-    if set.contains_key("added") || (set.contains_key("token") && set.contains_key("name")) {
+    let creates_token = set.contains_key("token") && set.contains_key("name");
+    if set.contains_key("added") || creates_token {
         return Some("added".to_owned());
     }
 

@@ -198,7 +198,8 @@ impl Grant {
             forbid,
             until_ms: match stored.get("until_ms") {
                 // Fail closed: an unreadable expiry ends a grant, but not a deny rule.
-                Some(until) => until.as_u64().or((!forbid).then_some(0)),
+                Some(until) if forbid => until.as_u64(),
+                Some(until) => Some(until.as_u64().unwrap_or(0)),
                 None => None,
             },
             rests_until_ms,

@@ -31,10 +31,11 @@ pub struct BadName(pub String);
 /// Validates the name of a user, group, role or token, and normalizes it to NFC.
 pub fn access_name(text: &str) -> Result<String, BadName> {
     let name = to_nfc(text);
+    let looks_like_id = name.len() == ID_DIGITS && name.bytes().all(|b| b.is_ascii_hexdigit());
     let is_valid = name.chars().count() <= ACCESS_NAME_CHARS_MAX
         && name.chars().next().is_some_and(char::is_alphanumeric)
         && name.chars().all(|c| c.is_alphanumeric() || "._-+@".contains(c))
-        && !(name.len() == ID_DIGITS && name.bytes().all(|b| b.is_ascii_hexdigit()));
+        && !looks_like_id;
     if is_valid { Ok(name.into_owned()) } else { Err(BadName(text.chars().take(80).collect())) }
 }
 
@@ -113,7 +114,7 @@ pub(super) fn resolve_name_conflicts<I: Copy + Ord + Display, T: Named>(
         let holder = holders.get(&fold_name(given)).filter(|_| entry.exists());
         let shown = match holder {
             // Valid names never contain '~', so this one cannot collide.
-            Some((_, holder)) if holder != id => format!("{given}~{:.8}", id.to_string()),
+            Some((_, holder_id)) if holder_id != id => format!("{given}~{:.8}", id.to_string()),
             _ => given.clone(),
         };
         if entry.name().shown != shown {

@@ -111,19 +111,20 @@ pub(crate) fn preview(
     // For each device: whether it would be as configured afterwards, or why it cannot change.
     let mut results = Vec::new();
     for disk in spec.disks.iter().filter(|disk| intent.disks.contains(&disk.index)) {
-        results.push((disk.name(), disk_steps(spec, live, disk).map(|steps| !steps.is_empty())));
+        let takes_effect = disk_steps(spec, live, disk).map(|steps| !steps.is_empty());
+        results.push((disk.name(), takes_effect));
     }
     for mac in &intent.cards {
         let configured = spec.nics.iter().find(|nic| nic.mac == *mac);
         let steps = card_steps(spec, live, mac);
-        let result =
+        let takes_effect =
             steps.map(|steps| steps.last().is_some_and(|step| completes_card(step, configured)));
-        results.push((card_name(spec, live, mac), result));
+        results.push((card_name(spec, live, mac), takes_effect));
     }
 
     let mut warnings = Vec::new();
-    for (name, result) in results {
-        match result {
+    for (name, takes_effect) in results {
+        match takes_effect {
             Ok(true) => pending.retain(|change| change.item != HardwareItem::Named(name.clone())),
             Ok(false) => {}
             Err(why) => warnings.push(waiting_message(&name, &why.message)),
@@ -149,7 +150,8 @@ struct Hotplug<'a> {
 }
 
 impl Hotplug<'_> {
-    /// Fails only if libvirt cannot be asked. Removals come first, since they free addresses.
+    /// Fails only if libvirt cannot be asked. Removals come first, since they free addresses:
+    /// their sort key is `false`.
     fn run(&self, intent: &HotplugIntent) -> Result<()> {
         let mut disks: Vec<&Disk> =
             self.spec.disks.iter().filter(|disk| intent.disks.contains(&disk.index)).collect();

@@ -153,8 +153,8 @@ fn wait_until_ready(worker: &Worker, id: &VmId, target: &str, destination: &Disk
                 disk = destination.name(),
                 storage = destination.chain.volume.storage_label()
             ),
-            Ok(Progress::Copying(done, total)) => {
-                worker.channel.progress(done, total);
+            Ok(Progress::Copying { done_bytes, total_bytes }) => {
+                worker.channel.progress(done_bytes, total_bytes);
                 last_answer = Instant::now();
             }
             Err(error) if last_answer.elapsed() > RECONNECT_TIMEOUT => return Err(error),
@@ -165,8 +165,7 @@ fn wait_until_ready(worker: &Worker, id: &VmId, target: &str, destination: &Disk
 }
 
 enum Progress {
-    /// With the bytes that are done, and their total.
-    Copying(u64, u64),
+    Copying { done_bytes: u64, total_bytes: u64 },
     Ready,
     Ended,
 }
@@ -184,7 +183,7 @@ fn poll(worker: &Worker, id: &VmId, target: &str) -> Result<Progress> {
     if is_nearly_done && mirror_of(worker, id, target)? == Some(Mirror::Ready) {
         return Ok(Progress::Ready);
     }
-    Ok(Progress::Copying(done, total))
+    Ok(Progress::Copying { done_bytes: done, total_bytes: total })
 }
 
 fn mirror_of(worker: &Worker, id: &VmId, target: &str) -> Result<Option<Mirror>> {
@@ -200,6 +199,7 @@ pub(crate) fn resolve(worker: &Worker, id: &VmId) -> Result<()> {
     let is_same_qemu = live.is_some_and(|live| QemuProcess::of(worker, &live) == journal.qemu);
 
     let record = worker.state.read(id)?;
+    // Before the commit, `spec` is the old spec and `other` the new one. The commit swaps them.
     if let Some(Record { spec: Some(spec), other: Some(other), qemu_user }) = record {
         // The disks of a paused guest look idle, so another host may have recovered the VM.
         ownership::check_may_use(worker, id, spec.disks.iter().chain(&other.disks))?;
@@ -244,6 +244,7 @@ fn keep_both_volumes(
         ownership::record_disks(worker, &old, &new)?;
     }
 
+    // Settling deletes the disks that only the discarded spec has, so take this one out of it.
     let discarded = if is_moved { &mut old } else { &mut new };
     for disk in discarded.disks.extract_if(.., |disk| disk.index == journal.disk) {
         warn!(vm = %id, volume = disk.path(), "QEMU ended during a move; keeping the volume");

@@ -76,7 +76,7 @@ pub(super) fn check_none_added(
     let on_disk = list_linear(worker, disk)?;
     let newer = newer_than(&on_disk, name).iter().map(|snapshot| snapshot.name.as_str());
     let added: Vec<&str> =
-        newer.filter(|name| !confirmed.iter().any(|other| other == name)).collect();
+        newer.filter(|later| !confirmed.iter().any(|accepted| accepted == later)).collect();
     if !added.is_empty() {
         fail!(
             Refused,

@@ -67,7 +67,9 @@ fn differs(
     let has_same_time = old.mtime() == new.mtime() && old.mtime_nsec() == new.mtime_nsec();
     // The modification time can spare the first pass, but a disk is always read before the switch.
     let trusts_time = step == RelocationStep::Compare || file.role != FileRole::Disk;
-    if step == RelocationStep::Check || is_same_file || (has_same_time && trusts_time) {
+    let is_current_by_time = has_same_time && trusts_time;
+    let compares_only_size = step == RelocationStep::Check;
+    if compares_only_size || is_same_file || is_current_by_time {
         return Ok(false);
     }
 

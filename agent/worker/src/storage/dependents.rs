@@ -84,9 +84,10 @@ fn check_other_domains(worker: &Worker, volumes: &[&Volume], owner: Option<&VmId
     let paths = Vec::from_iter(volumes.iter().map(|volume| volume.source().name()));
     for (id, name) in worker.hypervisor.list()? {
         let is_managed = worker.state.has(&id, RECORD_EXTENSION)?;
-        if Some(&id) == owner
-            || (is_managed && worker.hypervisor.is_known_not_to_use(&name, &paths))
-        {
+        if Some(&id) == owner {
+            continue;
+        }
+        if is_managed && worker.hypervisor.is_known_not_to_use(&name, &paths) {
             continue;
         }
 

@@ -85,7 +85,7 @@ impl<'a> DiskEditor<'a> {
                 metadata.bitmap_support = BitmapSupport::Transient;
             }
             if disk.chain.format != ImageFormat::Qcow2 {
-                // QEMU passes on those of an RBD image.
+                // QEMU also lists an RBD image's snapshots, which are the storage's.
                 metadata.snapshots.clear();
             }
             return Ok(metadata);
@@ -296,8 +296,9 @@ fn parse_metadata(image: &Value, bitmap_list: &Value) -> DiskMetadata {
 /// Returns whether a bitmap has recorded every write. qemu-img reports `flags`, and QMP reports the
 /// two other fields.
 fn is_valid_bitmap(bitmap: &Value) -> bool {
-    bitmap["flags"] == json!(["auto"])
-        || (bitmap["recording"] == true && bitmap["inconsistent"] != true)
+    let is_valid_by_qemu_img = bitmap["flags"] == json!(["auto"]);
+    let is_valid_by_qmp = bitmap["recording"] == true && bitmap["inconsistent"] != true;
+    is_valid_by_qemu_img || is_valid_by_qmp
 }
 
 fn item_name(item: &Value) -> Option<String> {

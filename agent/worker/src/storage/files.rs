@@ -99,6 +99,7 @@ pub(crate) fn open(file: &FileRef, flags: OFlags) -> Result<File> {
     if !opened.metadata().at(&path)?.is_file() {
         fail!(Refused, "{path} is not a regular file");
     }
+    // This clears `O_NONBLOCK`, and also `O_DIRECT` and `O_APPEND`.
     fcntl_setfl(&opened, OFlags::empty()).at(&path)?;
     Ok(opened)
 }

@@ -36,6 +36,7 @@ pub(crate) fn find_any<'w>(worker: &'w Worker, id: &str) -> Result<&'w VmStorage
 fn check_allowed(worker: &Worker, storage: &VmStorage, purpose: StorageUse) -> Result<()> {
     let id = &storage.id;
     let Some(location) = allowed_location(worker, storage) else {
+        // This only offers a more specific error.
         check_parent_allowed(worker, storage)?;
         fail!(
             NotAllowed,
@@ -45,7 +46,8 @@ fn check_allowed(worker: &Worker, storage: &VmStorage, purpose: StorageUse) -> R
     check_purpose_allowed(worker, id, location, purpose)
 }
 
-/// Names the allowed directories, if there are any and the storage is in none of them.
+/// Fails with an error that names the allowed directories, if there are any and the storage is in
+/// none of them.
 fn check_parent_allowed(worker: &Worker, storage: &VmStorage) -> Result<()> {
     let StorageBackend::Directory { path, .. } = &storage.backend else { return Ok(()) };
     let folders = &worker.policy.folders;
@@ -125,7 +127,7 @@ pub(crate) fn content_dir(worker: &Worker, id: &str, purpose: StorageUse) -> Res
     locate_content(find(worker, id, purpose)?, purpose)
 }
 
-/// Like [`content_dir`], on any storage on which root allows VMs.
+/// Like [`content_dir`], but also accepts a storage on which root allows only VMs, and not backups.
 pub(crate) fn readable_content_dir(
     worker: &Worker,
     id: &str,

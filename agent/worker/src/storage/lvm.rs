@@ -30,14 +30,15 @@ pub(crate) fn find(group: &str, name: &str) -> Result<Option<Report>> {
     let fields = "lv_name,lv_size,data_percent,metadata_percent,lv_attr";
     let rows: Vec<[String; 5]> = query_rows("lvs", fields, group)?;
     let row = rows.into_iter().find(|[row_name, ..]| row_name == name);
-    let Some([_, size, percent, metadata, attributes]) = row else { return Ok(None) };
+    let Some([_, size, data_percent, metadata_percent, attributes]) = row else { return Ok(None) };
 
     let size: u64 = size.parse().unwrap_or_default();
     // A volume without a percentage counts as fully allocated.
-    let percent: f64 = percent.parse().unwrap_or(100.0);
-    let used = (size as f64 * percent / 100.0) as u64;
+    let data_percent: f64 = data_percent.parse().unwrap_or(100.0);
+    let used = (size as f64 * data_percent / 100.0) as u64;
     let is_zeroing = attributes.get(LV_ATTR_ZEROING) == Some("z");
-    let is_metadata_full = metadata.parse().is_ok_and(|used: f64| used >= METADATA_FULL_PERCENT);
+    let is_metadata_full =
+        metadata_percent.parse().is_ok_and(|percent: f64| percent >= METADATA_FULL_PERCENT);
     Ok(Some(Report { size, used, is_zeroing, is_metadata_full }))
 }
 

@@ -115,7 +115,7 @@ impl QemuImg {
         })
     }
 
-    /// Formats an empty file as qcow2.
+    /// Formats an empty file as qcow2. `backing` is the name and format of its backing file.
     fn create(
         mut self,
         file: &File,

@@ -1,7 +1,8 @@
 //! The steps on the snapshots that a storage takes, which are the same for every storage driver.
 //!
 //! A volume can also have *foreign* snapshots, such as those of a replication tool. A *link* is
-//! the snapshot of a template from which a linked clone was made. The storage deletes it with that.
+//! the snapshot of a template from which a linked clone was made. The storage deletes it with the
+//! clone.
 
 use std::panic::resume_unwind;
 use std::thread;
@@ -62,11 +63,13 @@ pub(crate) fn list(worker: &Worker, disk: &Disk) -> Result<Vec<StorageSnapshot>>
 /// Takes a snapshot of each of these disks whose storage takes them.
 pub(crate) fn take(worker: &Worker, disks: &[&Disk], name: &str) -> Result<()> {
     let stores: Vec<_> = disks.iter().filter_map(|disk| store(worker, disk)).collect();
-    if !disks.iter().any(|disk| matches!(disk.chain.volume, Volume::Rbd(_))) {
+    let has_rbd_disk = disks.iter().any(|disk| matches!(disk.chain.volume, Volume::Rbd(_)));
+    if !has_rbd_disk {
         return stores.iter().try_for_each(|store| store.take(name));
     }
 
-    // The guest may be paused or frozen meanwhile, and Ceph can need a second for each.
+    // These run in parallel, because the guest may be paused or frozen meanwhile, and Ceph can need
+    // a second for each.
     thread::scope(|scope| {
         let threads: Vec<_> = stores.iter().map(|store| scope.spawn(|| store.take(name))).collect();
         let mut outcome = Ok(());

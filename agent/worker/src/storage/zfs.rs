@@ -169,6 +169,7 @@ pub(crate) fn wait_for_device(volume: &ZfsVolume) -> Result<()> {
     Ok(())
 }
 
+/// Returns whether the volume's path leads to its device. Without [`ZVOL_ID`], any device counts.
 fn is_linked(volume: &ZfsVolume) -> bool {
     let Ok(device) = fs::canonicalize(volume.path()) else { return false };
     if !Path::new(ZVOL_ID).exists() {
@@ -192,6 +193,7 @@ fn parse_snapshot(line: &str) -> Option<ZfsSnapshot> {
     let mut columns = line.split('\t');
     let (_volume, name) = columns.next()?.split_once('@')?;
     let has_hold = columns.next()? != "0";
+    // Without clones, the column is empty or `-`.
     let first_clone = columns.next().and_then(|clones| clones.split(',').next());
     let clone = first_clone.filter(|clone| !matches!(*clone, "" | "-")).map(str::to_owned);
     Some(ZfsSnapshot { name: name.to_owned(), clone, has_hold })

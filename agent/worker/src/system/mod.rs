@@ -150,9 +150,11 @@ pub(crate) fn running_vms() -> BTreeSet<VmId> {
 fn list_qemus() -> impl Iterator<Item = (VmId, Pid)> {
     let entries = fs::read_dir(format!("{RUNTIME_DIR}/qemu")).into_iter().flatten().flatten();
     entries.filter_map(|entry| {
-        let pid = libvirt::read_pid_file(
-            Some(entry.path()).filter(|path| path.extension() == Some("pid".as_ref()))?,
-        )?;
+        let path = entry.path();
+        if path.extension()? != "pid" {
+            return None;
+        }
+        let pid = libvirt::read_pid_file(path)?;
         let uuid = read_qemu_uuid(Path::new(&format!("/proc/{}", pid.as_raw_nonzero())))?;
         Some((uuid.parse().ok()?, pid))
     })
@@ -166,9 +168,8 @@ pub(crate) fn is_qemu_of_another(pid: Pid, id: &VmId) -> bool {
     paths.filter(|path| path.extension().is_some_and(|extension| extension == "xml")).any(|path| {
         let xml = fs::read_to_string(path).unwrap_or_default();
         let root = xml.lines().find(|line| line.starts_with("<domstatus "));
-        root.is_some_and(|line| line.contains(&pid_attribute))
-            && xml.contains("<uuid>")
-            && !xml.contains(&format!("<uuid>{id}</uuid>"))
+        let has_pid = root.is_some_and(|line| line.contains(&pid_attribute));
+        has_pid && xml.contains("<uuid>") && !xml.contains(&format!("<uuid>{id}</uuid>"))
     })
 }
 

@@ -102,7 +102,7 @@ fn paths_on_storages(spec: &VmSpec) -> BTreeSet<String> {
     for disk in &spec.disks {
         match disk.source() {
             DiskSource::File(file) => files.push(file),
-            // No other host can replace a device, and an image leads to no file of this host.
+            // No other host can replace a device, and an RBD image leads to no file of this host.
             DiskSource::Block(_) | DiskSource::Rbd(_) => {}
         }
     }
@@ -117,6 +117,7 @@ pub(crate) fn directly_opened_files(pid: Pid) -> BTreeSet<PathBuf> {
 }
 
 /// Returns the files that a domain's QEMU has open, and whether each is open for direct I/O.
+/// Returns `None` if /proc shows none.
 fn read_open_files(pid: Pid) -> Option<BTreeMap<PathBuf, IoMode>> {
     let process_dir = Path::new("/proc").join(pid.as_raw_nonzero().to_string());
     let mut files = BTreeMap::new();

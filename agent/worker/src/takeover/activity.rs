@@ -25,7 +25,9 @@ pub(super) fn check_idle(worker: &Worker, disks: &[Disk]) -> Result<Vec<String>>
     for disk in disks {
         let driver = worker.driver(&disk.chain.volume);
         let storage = disk.chain.volume.storage_label();
-        let warning = match (driver.lock_recovery()?, driver.is_in_use()?) {
+        let recovery = driver.lock_recovery()?;
+        let is_in_use = driver.is_in_use()?;
+        let warning = match (recovery, is_in_use) {
             (LockRecovery::Immediate | LockRecovery::AfterLease, false) => continue,
             (LockRecovery::AfterLease, true) => format!(
                 "a disk on {storage} is locked, so the recovery waits up to 3 minutes for the \
@@ -52,13 +54,13 @@ pub(super) fn check_idle(worker: &Worker, disks: &[Disk]) -> Result<Vec<String>>
 pub(super) fn wait_until_idle(worker: &Worker, disks: &[Disk]) -> Result<()> {
     let started = Instant::now();
     let mut shortest_wait = Duration::ZERO;
-    let mut first_times = Vec::new();
+    let mut initial_mtimes = Vec::new();
     for disk in disks {
         let recovery = worker.driver(&disk.chain.volume).lock_recovery()?;
         if matches!(recovery, LockRecovery::AtRestart | LockRecovery::Unknown) {
             shortest_wait = WRITE_WATCH;
         }
-        first_times.push(modification_time(worker, disk)?);
+        initial_mtimes.push(modification_time(worker, disk)?);
     }
 
     loop {
@@ -68,8 +70,8 @@ pub(super) fn wait_until_idle(worker: &Worker, disks: &[Disk]) -> Result<()> {
             _ => thread::sleep(LOCK_INTERVAL),
         }
         worker.channel.check_cancelled()?;
-        for (disk, first_time) in disks.iter().zip(&first_times) {
-            if modification_time(worker, disk)? != *first_time {
+        for (disk, initial_mtime) in disks.iter().zip(&initial_mtimes) {
+            if modification_time(worker, disk)? != *initial_mtime {
                 return refuse_in_use(disk);
             }
         }

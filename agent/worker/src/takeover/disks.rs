@@ -51,7 +51,9 @@ impl FoundDisks {
         let mut records = Records::default();
         for FoundVolume { current, .. } in self.0.values() {
             let location = current.id().location;
-            if records.locations.iter().all(|read| read.volume.id().location != location) {
+            let is_read =
+                records.locations.iter().any(|read| read.volume.id().location == location);
+            if !is_read {
                 records.locations.extend(Location::read(worker.drivers.as_ref(), id, current)?);
             }
         }
@@ -113,7 +115,7 @@ fn on_storage_of(usual: &Volume, recorded: &Volume) -> Option<Volume> {
             let leaves_storage = remote.file.split('/').any(|name| matches!(name, "" | "." | ".."));
             if leaves_storage { None } else { Some(Volume::File(local.dir.file(&remote.file))) }
         }
-        // Any other volume could be one of the host's own.
+        // Only peerage's names are accepted, since any other volume could be one of the host's own.
         (Volume::Logical(_), Volume::Logical(_))
         | (Volume::Zvol(_), Volume::Zvol(_))
         | (Volume::Rbd(_), Volume::Rbd(_)) => {
@@ -123,6 +125,7 @@ fn on_storage_of(usual: &Volume, recorded: &Volume) -> Option<Volume> {
     }
 }
 
+/// Looks for a disk's volume on `storage`. Its *usual* volume is the one that peerage would create.
 fn find_volume(
     worker: &Worker,
     spec: &VmSpec,
@@ -158,6 +161,7 @@ fn find_volume(
     Ok(Some(FoundVolume { current, renamed }))
 }
 
+/// Returns the volume under the name that the takeover gives it.
 fn new_name(spec: &VmSpec, disk: &Disk, usual: &Volume, recorded: &Volume) -> Volume {
     // A template cannot start, and its linked clones refer to its volumes by name.
     if spec.template {

@@ -119,14 +119,14 @@ pub(crate) fn make_plan(worker: &Worker, order: &Takeover) -> Result<Plan> {
     let id = &order.vm.id;
     let mut record = scan::read_unchanged(worker, &order.vm)?;
     // The storage of one of its disks may have a later record, with other disks.
-    let (mut recorded, disks, records) = loop {
-        let recorded = parse_spec(&record, id)?;
+    let (mut recorded_spec, disks, records) = loop {
+        let recorded_spec = parse_spec(&record, id)?;
         check_permit(worker, order, &record)?;
-        let disks = FoundDisks::find(worker, &recorded, &record, &order.vm.storage)?;
+        let disks = FoundDisks::find(worker, &recorded_spec, &record, &order.vm.storage)?;
         let records = disks.read_records(worker, id)?;
         let latest = records.latest().map(LatestRecord::contents);
         let Some(later) = latest.filter(|latest| latest.version() > record.version()) else {
-            break (recorded, disks, records);
+            break (recorded_spec, disks, records);
         };
         if later.generation > record.generation || !later.names(&record.owner) {
             fail!(Refused, "another node has just taken the VM: see `peerage guest list`");
@@ -139,19 +139,20 @@ pub(crate) fn make_plan(worker: &Worker, order: &Takeover) -> Result<Plan> {
 
     // Add the secrets to the recorded spec.
     let secrets = read_secrets(worker, id, &records, &record)?;
-    let mut warnings = scan::describe_losses(&record, &recorded, secrets.is_some());
+    let mut warnings = scan::describe_losses(&record, &recorded_spec, secrets.is_some());
     let Secrets { cloud_init, files: mut firmware } = secrets.unwrap_or_default();
     if cloud_init.is_some() {
-        recorded.cloud_init = cloud_init;
+        recorded_spec.cloud_init = cloud_init;
     }
 
     // Fit the VM to this host, as for a migration.
-    let offer = Offer::of_stopped_vm(recorded.clone());
+    let offer = Offer::of_stopped_vm(recorded_spec.clone());
     let host = TargetHost::without_source(worker, &offer)?;
-    let (mut spec, changes) = plan_takeover(&host, &recorded, &disks.renamed(), &order.options)?;
+    let (mut spec, changes) =
+        plan_takeover(&host, &recorded_spec, &disks.renamed(), &order.options)?;
     warnings.extend(changes);
     // The images need no lease to be safe, and the storage of the leases may be lost for good.
-    let failover_problem = check_same_lease_storage(&recorded, &spec).err();
+    let failover_problem = check_same_lease_storage(&recorded_spec, &spec).err();
     if let Some(why) = &failover_problem {
         spec.failover = None;
         warnings.push(format!("the VM is recovered without failover: {why}"));
@@ -159,7 +160,7 @@ pub(crate) fn make_plan(worker: &Worker, order: &Takeover) -> Result<Plan> {
 
     check_no_conflict(worker, &spec)?;
     disks.verify(worker, &mut spec)?;
-    if spec.platform.loader != recorded.platform.loader {
+    if spec.platform.loader != recorded_spec.platform.loader {
         firmware.fit_to(&spec)?;
     }
     firmware.check_for(&spec)?;
@@ -192,7 +193,8 @@ fn parse_spec(record: &OwnerRecord, id: &VmId) -> Result<VmSpec> {
 fn check_permit(worker: &Worker, order: &Takeover, record: &OwnerRecord) -> Result<()> {
     let cluster = record.owner.cluster.as_ref();
     let is_foreign = cluster.is_some_and(|cluster| *cluster != worker.context.cluster);
-    if (is_foreign || order.may_be_foreign) && !has_permit(worker, &order.vm.id) {
+    let needs_permit = is_foreign || order.may_be_foreign;
+    if needs_permit && !has_permit(worker, &order.vm.id) {
         fail!(
             NotAllowed,
             "the VM may belong to another cluster, where it may be running: if it does not, run \

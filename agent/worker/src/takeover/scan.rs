@@ -53,6 +53,7 @@ fn read_all(
     storage: &str,
     only: Option<&VmId>,
 ) -> Result<BTreeMap<VmId, OwnerRecord>> {
+    // The volume need not exist: it only selects the storage, so its VM and index are arbitrary.
     let any_volume = locations::disk_volume(worker, storage, &VmId::from_random(0), 0)?;
     let mut records = BTreeMap::<VmId, OwnerRecord>::new();
     for (id, volume) in worker.driver(&any_volume).find_spec_copies()? {
@@ -65,6 +66,7 @@ fn read_all(
             Err(error) if only.is_some() => return Err(error),
             Err(error) => {
                 warn!(vm = %id, %error, "cannot read an owner record");
+                // With an empty record the VM is still listed, as damaged.
                 OwnerRecord::default()
             }
         };

@@ -78,6 +78,7 @@ pub(super) struct Binding(pub(super) String);
 pub(super) struct GuardedDocument<'r> {
     path: &'r Path,
     section: &'static Section,
+    /// The names of the destination fields.
     destination: &'static [&'static str],
     pub(super) document: Option<&'r Document>,
     /// The ids of the imported keys of a certificate.
@@ -146,12 +147,16 @@ impl<'r> GuardedDocument<'r> {
     /// Returns whether one of the last [`LEGACY_STATES_MAX`] document states written by version 0.1
     /// had this combination of secret and destination.
     pub(super) fn had_legacy_binding(&self, binding: &Binding) -> bool {
-        let Some(document) = self.document.filter(|_| self.trusts_v0_1()) else { return false };
+        if !self.trusts_v0_1() {
+            return false;
+        }
+        let Some(document) = self.document else { return false };
         let legacy =
             Vec::from_iter(self.binding_changes().filter(|change| change.dot.writer.is_legacy()));
         legacy.iter().rev().take(LEGACY_STATES_MAX).any(|change| {
             let stamp = change.stamp().to_string();
             let state = document.as_of(&stamp, TrialMode::Over);
+            // A state counts only if the history still has all of its values.
             state.is_some_and(|fields| self.bindings(&fields).contains_key(binding))
                 && document.forgotten_as_of(&stamp).is_none()
         })
@@ -191,8 +196,8 @@ impl<'r> GuardedDocument<'r> {
         for (slot, id) in self.imported_key_ids.iter().filter(|_| fields.contains_key("folder")) {
             // Leave the `nodes` field out of a per-node key's digest, because that key never leaves
             // its node.
-            let binding =
-                self.binding_digest(json!(["key", id]), fields, slot.node.map(|_| "nodes"));
+            let ignored_field = slot.node.map(|_| "nodes");
+            let binding = self.binding_digest(json!(["key", id]), fields, ignored_field);
             bindings.insert(binding, Secret::ImportedKey(slot.clone()));
         }
         bindings
@@ -236,6 +241,7 @@ impl<'r> GuardedDocument<'r> {
         timeline.states().flat_map(|fields| self.bindings(&fields).into_keys()).collect()
     }
 
+    /// Hashes `secret` with the destination fields among `fields`, except the one named `ignored`.
     fn binding_digest(&self, secret: Value, fields: &Fields, ignored: Option<&str>) -> Binding {
         let destination = fields.iter().map(|(field, value)| (field.as_str(), value));
         let destination: BTreeMap<&str, &Value> = destination

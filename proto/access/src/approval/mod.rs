@@ -74,8 +74,8 @@ impl Pending {
     /// secrets can be used.
     pub fn of(replica: &Replica, path: &Path) -> Option<Self> {
         let guarded = GuardedDocument::load(replica, path)?;
-        let mut destination = effective_fields(path, guarded.document?);
-        let bindings = guarded.bindings(&destination);
+        let fields = effective_fields(path, guarded.document?);
+        let bindings = guarded.bindings(&fields);
         if bindings.is_empty() || guarded.is_last_written_by_v0_1() {
             return None;
         }
@@ -92,6 +92,8 @@ impl Pending {
         current.extend(guarded.approved_prefixes(&timeline, &approved).into_keys());
         approved.retain(|binding| current.contains(binding));
         approved.extend(bindings.into_keys());
+
+        let mut destination = fields;
         destination.retain(|field, _| guarded.is_destination(field.as_str()));
         Some(Self { path: path.clone(), secrets, destination, bindings: approved })
     }
@@ -181,7 +183,10 @@ pub fn is_approval_record(path: &Path) -> bool {
 /// document.
 pub fn approved_document_path(change: &Change) -> Option<Path> {
     let path = change.path.as_str().strip_prefix(ROOT)?;
-    change.set.contains_key(CONFIRMED).then(|| Path::setting(path).ok())?
+    if !change.set.contains_key(CONFIRMED) {
+        return None;
+    }
+    Path::setting(path).ok()
 }
 
 fn paths_needing_approval(replica: &Replica) -> impl Iterator<Item = &Path> {
@@ -222,7 +227,10 @@ fn listed_bindings(change: &Change) -> impl Iterator<Item = Binding> {
 /// Returns the edit that stores `bindings` as the approved list for `path`, or `None` if `bindings`
 /// is empty.
 fn set_bindings_edit(path: &Path, bindings: &BTreeSet<Binding>) -> Option<(Path, Edit)> {
-    let path = record_path(path).filter(|_| !bindings.is_empty())?;
+    if bindings.is_empty() {
+        return None;
+    }
+    let path = record_path(path)?;
     let list = bindings.iter().map(|binding| binding.0.as_str()).collect();
     Some((path, set_field_edit(APPROVED, list)))
 }

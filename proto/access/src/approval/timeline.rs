@@ -42,8 +42,12 @@ impl<'d> Timeline<'d> {
     }
 
     pub(super) fn apply_edit(&mut self, edit: &Edit, author: &'d str) {
-        let removed = self.current.keys().chain(self.permanent.keys()).filter(|_| edit.remove);
-        let unset: Vec<Field> = removed.chain(&edit.unset).cloned().collect();
+        let mut unset: Vec<Field> = Vec::new();
+        if edit.remove {
+            unset.extend(self.current.keys().chain(self.permanent.keys()).cloned());
+        }
+        unset.extend(edit.unset.iter().cloned());
+
         let set = edit.set.iter().map(|(field, value)| (field.clone(), Some(value)));
         for (field, value) in unset.into_iter().map(|field| (field, None)).chain(set) {
             set_or_remove_field(&mut self.current, &field, value);

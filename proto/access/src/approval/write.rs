@@ -69,10 +69,11 @@ pub fn approval_record_edits(
 /// key epoch and `other_changes` further changes.
 pub fn truncate_to_fit_commit(edits: &mut Vec<(Path, Edit)>, other_changes: usize) {
     let mut changes = other_changes;
+    // The epoch is one change for the whole commit, counted once any edit has an approval record.
     let mut epoch_count = 0;
     edits.retain(|(path, _)| {
         let record_count = usize::from(section_and_destination_fields(path).is_some());
-        epoch_count |= record_count;
+        epoch_count = record_count.max(epoch_count);
         changes += 1 + record_count;
         changes + epoch_count <= COMMIT_CHANGES_MAX
     });
@@ -131,6 +132,7 @@ impl PriorState {
         let approved = if guarded.is_last_written_by_v0_1() { &bindings } else { recorded }.clone();
         let approved_prefixes = guarded.approved_prefixes(timeline, recorded);
         let mut touched = guarded.binding_changes().flat_map(|change| change.touched_fields());
+        // An approval record, or a past change of `secrets`, shows that it once had secrets.
         let was_detached = bindings.is_empty()
             && (approval_record(replica, path).is_some()
                 || touched.any(|field| field.as_str() == "secrets"));
@@ -160,13 +162,15 @@ impl GuardedWrite<'_> {
         let mut approved = BTreeSet::new();
         for (nth, fields) in timeline.states().enumerate() {
             // The author approves the visible values, not those hidden by another user's trial.
-            let is_visible = nth == 0 || !has_foreign_trial;
+            let is_present_state = nth == 0;
+            let is_visible = is_present_state || !has_foreign_trial;
             let mut are_all_approved = true;
             for (binding, secret) in guarded.bindings(&fields) {
                 let approves = self.approves(&binding, secret, &fields)? && is_visible;
                 if approves || before.approved.contains(&binding) {
                     approved.insert(binding);
                 } else {
+                    // An earlier state may have approved the same binding.
                     are_all_approved &= approved.contains(&binding);
                 }
             }

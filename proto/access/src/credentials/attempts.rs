@@ -63,7 +63,7 @@ impl AttemptKey {
 #[must_use]
 pub struct Attempt(Vec<AttemptKey>);
 
-/// The sign-in rate limiter of one node.
+/// The sign-in rate limiter of one node. Each `now` is the time since one fixed start.
 #[derive(Debug, Default)]
 pub struct Attempts {
     buckets: BTreeMap<AttemptKey, TokenBucket>,

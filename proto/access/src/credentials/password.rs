@@ -165,20 +165,21 @@ fn count_unpredictable(text: &[char], names: &[Vec<char>]) -> usize {
     let mut count = 0;
     while at < text.len() {
         let rest = &text[at..];
-        let words = COMMON_WORDS
+        let word_lengths = COMMON_WORDS
             .iter()
             .filter(|word| starts_with_word(rest, word.chars()))
             .map(|word| word.len());
-        let names = names
+        let name_lengths = names
             .iter()
             .filter(|name| starts_with_word(rest, name.iter().copied()))
             .map(|name| name.len());
-        match words.chain(names).chain([leading_run_len(rest)]).max().unwrap_or(0) {
+        let part_lengths = word_lengths.chain(name_lengths).chain([leading_run_len(rest)]);
+        match part_lengths.max().unwrap_or(0) {
             0 => {
                 count += usize::from(rest[0].is_alphabetic());
                 at += 1;
             }
-            guessed => at += guessed,
+            predictable_len => at += predictable_len,
         }
     }
     count

@@ -26,6 +26,9 @@ pub const RECOVERY_CODES: usize = 10;
 /// Random bytes per recovery code. Brute-forcing its hash takes 2^80 attempts.
 pub const RECOVERY_BYTES: usize = 10;
 
+/// The most digits that a TOTP code can have.
+const TOTP_CODE_DIGITS_MAX: usize = 8;
+
 /// The TOTP time step, in milliseconds. The previous and next codes are accepted too.
 const STEP_MS: u64 = 30_000;
 
@@ -101,7 +104,7 @@ pub fn recovery_code(bytes: [u8; RECOVERY_BYTES]) -> String {
 /// Whether `code` is a recovery code, judging by its length. Recovery codes are too long to be
 /// guessed.
 pub fn is_recovery_code(code: &str) -> bool {
-    strip_separators(code).len() > 8
+    strip_separators(code).len() > TOTP_CODE_DIGITS_MAX
 }
 
 /// Strips whitespace and hyphens from a code.
@@ -120,6 +123,7 @@ fn recovery_field(user: &UserId, code: &str) -> String {
 pub struct VerifiedCode {
     /// The record field that tracks whether it has been used.
     field: String,
+    /// The time step of a TOTP code, or `None` for a recovery code.
     step: Option<u64>,
 }
 
@@ -137,7 +141,7 @@ pub struct TotpState {
     /// be an attacker's.
     pub key: Option<Value>,
     /// The recorded uses of each code, by field name. Each sign-in with a code writes a unique
-    /// string, called a claim.
+    /// string, called a claim. An unused recovery code is stored as `true`, and so has no claims.
     claims: BTreeMap<String, BTreeSet<String>>,
 }
 
@@ -172,17 +176,20 @@ impl TotpState {
         // Accept no code if two keys were set concurrently, because the recovery codes could then
         // be an attacker's too.
         self.key.as_ref()?;
-        let verified = key
-            .and_then(|key| key.verify(code, now_ms))
-            .unwrap_or_else(|| VerifiedCode { field: recovery_field(user, code), step: None });
-        Some(verified).filter(|verified| self.is_unused(verified))
+        let verified = match key.and_then(|key| key.verify(code, now_ms)) {
+            Some(totp_code) => totp_code,
+            // Anything else is tried as a recovery code. `is_unused` rejects an unknown one.
+            None => VerifiedCode { field: recovery_field(user, code), step: None },
+        };
+        self.is_unused(&verified).then_some(verified)
     }
 
     /// Whether a code is still unused.
     pub fn is_unused(&self, verified: &VerifiedCode) -> bool {
         match self.claims.get(&verified.field) {
             Some(claim_ids) => claim_ids.is_empty(),
-            None => verified.step.is_some(),
+            // A TOTP code has no field until it is used, but every real recovery code has one.
+            None => !verified.is_recovery(),
         }
     }
 
@@ -191,7 +198,8 @@ impl TotpState {
     pub fn claim_edit(&self, verified: &VerifiedCode, claim_id: &str) -> Edit {
         let old_fields = self.claims.keys().filter(|field| {
             let step = field.strip_prefix(STEP).and_then(|step| step.parse::<u64>().ok());
-            step.zip(verified.step).is_some_and(|(step, now)| step + REMEMBERED_STEPS < now)
+            step.zip(verified.step)
+                .is_some_and(|(step, current_step)| step + REMEMBERED_STEPS < current_step)
         });
         Edit {
             set: [(parse_field(&verified.field), json!(claim_id))].into(),
@@ -217,6 +225,7 @@ impl TotpState {
     ) -> Edit {
         let mut edit = before.map(Self::disable_edit).unwrap_or_default();
         edit.set.insert(Self::key_field(), key);
+        // Any string counts as a claim, even an empty one.
         edit.set.insert(parse_field(&verified.field), json!(""));
         for code in recovery {
             edit.set.insert(parse_field(&recovery_field(user, code)), json!(true));

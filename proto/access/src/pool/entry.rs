@@ -71,6 +71,7 @@ impl PoolEntry {
 
 /// Returns the pool into which a change has put a guest, if it has.
 pub(super) fn joined_pool(change: &SignedChange) -> Option<PoolId> {
+    // Only a change of an entry counts.
     parse_path(&change.path)?;
     let stored = StoredEntry::deserialize(change.set.get(FIELD)?).ok()?;
     match Vec::from_iter(stored.pools)[..] {

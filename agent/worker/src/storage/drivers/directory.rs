@@ -124,8 +124,8 @@ impl StorageDriver for DirectoryDriver<'_> {
     }
 
     fn is_in_use(&self) -> Result<bool> {
-        // On NFS 3 with Linux 6.1, a query misses the locks of other hosts. A read-only share allows
-        // nothing else.
+        // On NFS 3 with Linux 6.1, a query misses the locks of other hosts. So this tries to take
+        // a lock, and only queries if the file cannot be opened for writing, as on a read-only share.
         if self.lock_recovery()? == LockRecovery::AtRestart
             && let Ok(file) = files::open(self.file, OFlags::RDWR)
         {

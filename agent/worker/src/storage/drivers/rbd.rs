@@ -34,11 +34,13 @@ impl RbdDriver<'_> {
         Rbd::new(self.image)
     }
 
+    /// Creates the image as a clone of a temporary snapshot of the image `origin_name`.
     fn link_to(&self, origin_name: &str) -> Result<()> {
         let origin = Rbd::new(&RbdImage { name: origin_name.to_owned(), ..self.image.clone() })?;
         let link = new_link_name();
         origin.change_snapshot("create", &link)?;
         let cloned = self.rbd()?.clone_from(&origin, &link);
+        // The snapshot is removed even if the clone has failed.
         cloned.and(origin.change_snapshot("rm", &link))
     }
 }
@@ -67,7 +69,7 @@ impl StorageDriver for RbdDriver<'_> {
         _qemu_user: QemuUser,
     ) -> Result<()> {
         let rbd = self.rbd()?;
-        // The destination of a mirror is in no definition.
+        // This cannot wait for the VM to be defined: the destination of a mirror is in no definition.
         rbd.register_with_libvirt()?;
         match fill {
             Fill::Snapshot(origin) => self.link_to(&origin.name),

@@ -48,8 +48,9 @@ impl RecordObjects {
     }
 
     fn read_record(&self, rbd: &Rbd, name: &PartName) -> Result<Option<Vec<u8>>> {
-        let bytes = rbd.read_object(&self.record_object(name))?;
-        Ok(bytes.and_then(|bytes| Some(bytes.split(|byte| *byte == 0).next()?.to_vec())))
+        let Some(records) = rbd.read_object(&self.record_object(name))? else { return Ok(None) };
+        let first_record = records.split(|byte| *byte == 0).next();
+        Ok(first_record.map(<[u8]>::to_vec))
     }
 
     fn claim(&self, rbd: &Rbd, name: &PartName, bytes: &[u8]) -> Result<()> {
@@ -104,7 +105,7 @@ impl RecordStore for RecordObjects {
     }
 
     fn write(&self, name: &PartName, bytes: &[u8], if_exists: IfExists) -> Result<()> {
-        self.last_record.take();
+        self.last_record.replace(None);
         let rbd = Rbd::new(&self.image)?;
         if name.part != OWNER_PART {
             return rbd.write_key(&self.object, &part_key(name), bytes);
@@ -125,7 +126,7 @@ impl RecordStore for RecordObjects {
     }
 
     fn remove(&self, name: &PartName) -> Result<()> {
-        self.last_record.take();
+        self.last_record.replace(None);
         let rbd = Rbd::new(&self.image)?;
         if name.part == OWNER_PART {
             rbd.remove_object(&self.record_object(name))?;

@@ -83,9 +83,9 @@ impl RecordStore for RecordFiles {
 /// disk can be elsewhere, so the storage's root and its subdirectories are searched too.
 pub(super) fn find_spec_copies(usual_disk: &FileRef) -> Result<Vec<(VmId, Volume)>> {
     let dir = &usual_disk.dir;
-    let images = usual_disk.file.rsplitn(3, '/').last().unwrap_or_default();
+    let images_dir = usual_disk.file.rsplitn(3, '/').last().unwrap_or_default();
     let mut subdirs = BTreeSet::new();
-    for parent in ["", images] {
+    for parent in ["", images_dir] {
         subdirs.insert(parent.to_owned());
         subdirs.extend(files::list(dir, parent)?.iter().map(|name| join(parent, name)));
     }
@@ -96,7 +96,7 @@ pub(super) fn find_spec_copies(usual_disk: &FileRef) -> Result<Vec<(VmId, Volume
         let Ok(mut names) = files::list(dir, &subdir) else { continue };
         names.sort();
         for name in names {
-            // A full storage may have only the record.
+            // A full storage may have only the owner record, so that counts as the spec copy too.
             if let Some((stem, extension)) = name.split_once('.')
                 && (extension == "json" || extension.ends_with(".owner.json"))
                 && let Ok(id) = stem.parse()

@@ -45,11 +45,13 @@ impl ZfsDriver<'_> {
         ZfsVolume { name: spec_volume::name(vm), is_sparse: true, ..self.volume.clone() }
     }
 
+    /// Creates the volume as a linked clone of the volume `origin_name`.
     fn link_to(&self, origin_name: &str) -> Result<()> {
         let origin = ZfsVolume { name: origin_name.to_owned(), ..self.volume.clone() };
         let link = new_link_name();
         zfs::take_snapshot(&origin, &link)?;
         let cloned = zfs::clone(self.volume, &origin.snapshot_name(&link));
+        // The link goes at once if the cloning has failed, and otherwise together with the clone.
         cloned.and(zfs::destroy_snapshot(&origin, &link))
     }
 }

@@ -65,7 +65,8 @@ pub(crate) fn make_image_private(image: &File, qemu_user: Option<QemuUser>) {
 /// Lets QEMU's user read a base or a CD image on a storage, and returns whether it then can.
 ///
 /// A QEMU with another user may have the file open on another host, and NFS checks each of its reads.
-/// So this replaces only root: as the file's owner, or else as its group.
+/// So this takes the file only from root, which this process runs as: from its owner, or else
+/// from its group.
 pub(crate) fn let_qemu_read(file: &FileRef, qemu_user: QemuUser) -> Result<bool> {
     if is_accessible(file, qemu_user, READ)? {
         return Ok(true);
@@ -78,7 +79,8 @@ pub(crate) fn let_qemu_read(file: &FileRef, qemu_user: QemuUser) -> Result<bool>
         let _ = fchown(&opened, Some(qemu_user.uid), None);
     } else if metadata.gid() == getegid().as_raw() {
         let _ = fchown(&opened, None, Some(qemu_user.gid));
-        let _ = fchmod(&opened, (metadata.mode() & 0o707 | READ << GROUP_SHIFT).into());
+        let mode_without_group = metadata.mode() & 0o707;
+        let _ = fchmod(&opened, (mode_without_group | (READ << GROUP_SHIFT)).into());
     }
     is_accessible(file, qemu_user, READ)
 }

@@ -55,18 +55,20 @@ impl ForeignDisk<'_> {
         let (mut program, source) = self.prepare()?;
         let target = program.pass_file(target, FileAccess::ReadWrite)?;
         program.copy_bytes = NonZeroU64::new(size.0);
-        program.stall_timeout += Duration::from_secs(size.0 / 100 / COPY_BYTES_PER_S_MIN);
+        let time_per_percent = Duration::from_secs(size.0 / 100 / COPY_BYTES_PER_S_MIN);
+        program.stall_timeout += time_per_percent;
         program.run(&["convert", SHOW_PROGRESS, TARGET_FORMAT, "qcow2", &source, &target]).map(drop)
     }
 
     /// Copies the disk to a volume that reads as zeros.
     pub(crate) fn copy_to(&self, target: &[Layer], cache: CacheMode) -> Result<()> {
         let (mut program, source) = self.prepare()?;
-        let name = program.pass_chain(target, FileAccess::ReadWrite)?;
+        let target_name = program.pass_chain(target, FileAccess::ReadWrite)?;
         let ByteSize(bytes) = target[0].size;
         program.copy_bytes = NonZeroU64::new(bytes);
-        program.stall_timeout += Duration::from_secs(bytes / 100 / COPY_BYTES_PER_S_MIN);
-        program.run_convert(&source, &name, target[0].format, cache)
+        let time_per_percent = Duration::from_secs(bytes / 100 / COPY_BYTES_PER_S_MIN);
+        program.stall_timeout += time_per_percent;
+        program.run_convert(&source, &target_name, target[0].format, cache)
     }
 
     /// Returns a number from the JSON that a command prints.

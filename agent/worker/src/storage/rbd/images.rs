@@ -129,8 +129,9 @@ impl Rbd {
         let name = self.name();
         optional(self.rbd(&["snap", "purge", "--no-progress", &name]))?;
 
-        // A cancelled copy leaves the watch of its qemu-img.
+        // A cancelled copy leaves the watch of its qemu-img, which keeps the image busy.
         let deadline = Instant::now() + WATCH_TIMEOUT;
+        // An image that still has clones goes to the trash, until its last clone is removed.
         let keep_parent = "--rbd-move-parent-to-trash-on-remove=true";
         loop {
             match optional(self.rbd(&["rm", "--no-progress", keep_parent, &name])) {

@@ -49,13 +49,14 @@ impl ImageWriter {
             None => Err(io::ErrorKind::BrokenPipe.into()),
         };
         if let Err(error) = sent {
-            // The program has the reason.
+            // If the program has failed, its error says more than a broken pipe does.
             self.wait()?;
             fail!(Failed, "{path}: {error}", path = self.rbd.image.path());
         }
         Ok(())
     }
 
+    /// Closes the program's input, and waits for it to exit.
     fn wait(&mut self) -> Result<()> {
         self.input = None;
         let stderr = self.child.stderr.take().map(io::read_to_string).transpose().at("rbd")?;
