@@ -117,7 +117,7 @@ pub struct RealmUsers<'a> {
 impl Realm {
     /// Returns the name of the user for a name at the provider, such as `ada@corp`.
     pub fn user_name(&self, login: &str) -> String {
-        let login_chars_max = ACCESS_NAME_CHARS_MAX - 1 - self.name.len();
+        let login_chars_max = ACCESS_NAME_CHARS_MAX - '@'.len_utf8() - self.name.len();
         let login: String = to_nfc(login)
             .trim_start_matches(|c: char| !c.is_alphanumeric())
             .chars()
@@ -141,6 +141,7 @@ impl Realm {
             .users(&self.name)
             .filter(|(_, link)| link.is_of(self) && link.subject == subject);
         let mut users: Vec<_> = links.filter_map(|(id, _)| access.account(&id)).collect();
+        // A user that a sign-in has created has the derived ID, and `true` sorts last.
         users.sort_by_key(|user| user.id == self.user_id(subject, 0));
         users
     }
@@ -355,8 +356,10 @@ impl RealmUsers<'_> {
     }
 
     fn link_for(&self, identity: &Identity) -> RealmLink {
+        // A new link has no earlier groups, so treating the answer as stale would grant none.
+        let may_be_stale = false;
         RealmLink {
-            groups: ProviderGroups::default().after(&identity.groups, false),
+            groups: ProviderGroups::default().after(&identity.groups, may_be_stale),
             ..RealmLink::new(self.realm, &identity.subject)
         }
     }

@@ -211,7 +211,8 @@ impl Record {
         self.fields.iter().filter_map(move |(field, entry)| {
             let element = field.strip_prefix(prefix)?;
             let maybe = entry.values.iter().any(Option::is_some);
-            maybe.then(|| (element, entry.values.iter().all(Option::is_some)))
+            let sure = entry.values.iter().all(Option::is_some);
+            maybe.then_some((element, sure))
         })
     }
 

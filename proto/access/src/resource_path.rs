@@ -11,6 +11,9 @@ use peerage_types::id::{NodeId, PoolId, UserId};
 /// Maximum path length in bytes: a setting's path plus its prefix.
 const RESOURCE_PATH_BYTES_MAX: usize = replica::path::PATH_BYTES_MAX + 16;
 
+/// How much of a malformed path an error quotes.
+const QUOTED_CHARS_MAX: usize = 80;
+
 /// The permission path of all pools.
 pub const POOLS_PATH: &str = "/pools";
 
@@ -96,7 +99,8 @@ impl ResourcePath {
         user: impl Fn(&str) -> Option<UserId>,
         pool: impl Fn(&str) -> Option<PoolId>,
     ) -> Result<Self, ResourcePathError> {
-        let malformed = || ResourcePathError::Malformed(text.chars().take(80).collect());
+        let malformed =
+            || ResourcePathError::Malformed(text.chars().take(QUOTED_CHARS_MAX).collect());
         let whole = to_nfc(text.trim());
         let rest = whole.strip_prefix('/').ok_or_else(malformed)?;
         let mut parts: Vec<String> =
@@ -220,23 +224,25 @@ impl ResourcePath {
             return guest.is_some_and(|guest| self.follows(guest, hosts));
         }
         let ResolvedResource::Guest(Some(host), engine, key) = target else { return false };
-        self.node().is_some_and(|node| {
-            self.covers(ResolvedResource::Guest(Some(node), engine, key), false)
-                && hosts.has_moved_between([&node, &host], engine, key)
-        })
+        let Some(node) = self.node() else { return false };
+        let include_descendants = false;
+        self.covers(ResolvedResource::Guest(Some(node), engine, key), include_descendants)
+            && hosts.has_moved_between([&node, &host], engine, key)
     }
 
     /// If this path names a guest that can migrate, returns that guest on each node that has hosted it.
     pub(super) fn followed_guests(&self, hosts: &PveHosts) -> Vec<ResolvedResource<'_>> {
         let named = self.text.split_once("/guests/").and_then(|(_, rest)| rest.split_once('/'));
-        let Some((node, (name, key))) = self.node().zip(named) else { return Vec::new() };
+        let Some((engine_name, key)) = named else { return Vec::new() };
+        let Some(node) = self.node() else { return Vec::new() };
+        let migrating_engines = [Engine::Pve, Engine::of_uuid(key)];
         let Some(engine) =
-            [Engine::Pve, Engine::of_uuid(key)].into_iter().find(|engine| engine.as_str() == name)
+            migrating_engines.into_iter().find(|engine| engine.as_str() == engine_name)
         else {
             return Vec::new();
         };
         let hosts = hosts.hosts_of(&node, engine, key).into_iter();
-        hosts.map(|host| ResolvedResource::Guest(Some(host), name, key)).collect()
+        hosts.map(|host| ResolvedResource::Guest(Some(host), engine_name, key)).collect()
     }
 
     /// Returns the resource that this path denotes.
@@ -320,6 +326,7 @@ enum ResourceSegment<'a> {
 struct ResourceSegments<'a> {
     /// The leading segments.
     fixed: [Option<ResourceSegment<'a>>; 5],
+    /// The index of the next segment.
     at: usize,
     /// The remaining segments, unsplit.
     rest: Option<&'a str>,
@@ -342,6 +349,7 @@ impl<'a> Iterator for ResourceSegments<'a> {
             None => (rest, None),
         };
         self.rest = rest;
+        // The ID's position is that in `/nodes/ID` or `/access/users/ID`.
         Some(match (at, self.id) {
             (1, Some(id @ Id::Node(_))) | (2, Some(id @ Id::User(_))) => ResourceSegment::Id(id),
             _ => ResourceSegment::Word(word),

@@ -151,8 +151,9 @@ impl Access {
         // might have been removed.
         if let RoleRef::Custom(id) = grant.role
             && !grant.ended
+            && !self.custom_roles().any(|role| role.id == id)
         {
-            self.custom_roles().find(|role| role.id == id)?;
+            return None;
         }
         let place = match grant.place.node() {
             // A VM outlives its node, so its rules wait for it under the old ID.

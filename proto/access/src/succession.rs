@@ -54,6 +54,7 @@ pub fn restore_edits(
         let mut inherited = vm_host_edits(backup, access, old, me);
         let old_tags = format!("{TAG_RECORDS}{old}");
         for (path, edit) in &edits {
+            // `guest` is empty in the path of the node's own tags.
             if let Some(guest) = path.as_str().strip_prefix(&old_tags) {
                 let path = system_record::path(&format!("{TAG_RECORDS}{me}{guest}"));
                 inherited.push((path, edit.clone()));
@@ -96,7 +97,8 @@ fn vm_host_edits(
     let hosts = access.pve_hosts().vms();
     for (path, _) in replica.documents(VM_HOST_RECORDS) {
         let Some(uuid) = path.as_str().strip_prefix(VM_HOST_RECORDS) else { continue };
-        if hosts.with(&old, uuid).is_some() {
+        let was_hosted_by_old = hosts.with(&old, uuid).is_some();
+        if was_hosted_by_old {
             uuids.insert(uuid);
         } else {
             // The record belongs to a VM of other nodes that has the same UUID.

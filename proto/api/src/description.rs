@@ -88,9 +88,10 @@ impl Descriptions {
         // added explicitly.
         schemas.subschema_for::<ApiError>();
         schemas.subschema_for::<Gap>();
-        let mut schemas = schemas.take_definitions(true);
-        schemas.values_mut().for_each(clean_descriptions);
-        Self { operations: described, schemas }
+        let apply_transforms = true;
+        let mut definitions = schemas.take_definitions(apply_transforms);
+        definitions.values_mut().for_each(clean_descriptions);
+        Self { operations: described, schemas: definitions }
     }
 }
 

@@ -80,7 +80,7 @@ fn build_url_path(
     let mut path = ROOT.trim_end_matches('/').to_owned();
     if let Some(node) = node {
         path.push_str("/nodes/");
-        path.push_str(&url_encoded(node, false));
+        path.push_str(&encode_component(node));
     }
     for segment in outline.path.split('/') {
         path.push('/');
@@ -105,13 +105,19 @@ fn build_query(outline: Outline, fields: &mut Map<String, Value>) -> String {
     for (name, value) in fields.iter() {
         if outline.param_location(name) == ParamLocation::Query {
             query.push(if query.is_empty() { '?' } else { '&' });
-            query += &url_encoded(name, false);
+            query += &encode_component(name);
             query.push('=');
-            query += &url_encoded(&format_parameter(value), false);
+            query += &encode_component(&format_parameter(value));
         }
     }
     fields.retain(|name, _| outline.param_location(name) != ParamLocation::Query);
     query
+}
+
+/// Percent-encodes one path segment, or a name or value in the query.
+fn encode_component(text: &str) -> String {
+    let keep_slashes = false;
+    url_encoded(text, keep_slashes)
 }
 
 /// Formats a parameter: a string verbatim, anything else as JSON.

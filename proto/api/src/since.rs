@@ -16,6 +16,9 @@ const EVER: &str = "ever";
 /// The length of `2026-01-02`.
 const DATE_BYTES: usize = 10;
 
+/// The length of `T03:04`.
+const HOUR_AND_MINUTE_BYTES: usize = 6;
+
 /// The last time that RFC 3339 can represent, in milliseconds since 1970.
 const LATEST_MS: u64 = 253_402_300_799_999;
 
@@ -72,7 +75,8 @@ impl FromStr for Since {
     }
 }
 
-/// Splits the zone off a timestamp. Returns the rest, and the offset from UTC in minutes.
+/// Splits the zone off a timestamp. Returns the rest, and the offset from UTC in minutes if there is
+/// a zone. Returns `None` if the offset is not `HH`, `HHMM` or `HH:MM`.
 fn split_zone(text: &str) -> Option<(&str, Option<i64>)> {
     if let Some(rest) = text.strip_suffix("UTC").or_else(|| text.strip_suffix('Z')) {
         return Some((rest.trim_end(), Some(0)));
@@ -89,8 +93,10 @@ fn split_zone(text: &str) -> Option<(&str, Option<i64>)> {
         _ => return None,
     };
     let sign = if text[sign_at..].starts_with('-') { -1 } else { 1 };
-    (hours < 24 && minutes < 60)
-        .then(|| (text[..sign_at].trim_end(), Some(sign * (hours * 60 + minutes))))
+    if hours >= 24 || minutes >= 60 {
+        return None;
+    }
+    Some((text[..sign_at].trim_end(), Some(sign * (hours * 60 + minutes))))
 }
 
 /// Parses a timestamp whose seconds, or whole time of day, may be omitted. Returns milliseconds
@@ -100,7 +106,7 @@ fn parse_timestamp(text: &str) -> Option<(u64, bool)> {
     let (local, offset_minutes) = split_zone(&text)?;
     let omitted = match local.len().checked_sub(DATE_BYTES)? {
         0 => " 00:00:00",
-        6 => ":00",
+        HOUR_AND_MINUTE_BYTES => ":00",
         _ => "",
     };
     let time = humantime::parse_rfc3339_weak(&format!("{local}{omitted}")).ok()?;

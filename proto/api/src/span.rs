@@ -68,9 +68,10 @@ impl FromStr for Span {
             let (number, after) = split_at_first(rest, |c| !c.is_ascii_digit());
             let (unit, after) = split_at_first(after.trim_start(), |c| !c.is_ascii_alphabetic());
             let number: u64 = number.parse().map_err(|_| SpanError::Malformed(excerpt(text)))?;
+            let is_bare_number = unit.is_empty() && after.is_empty() && total_ms == 0;
             let unit_ms = match unit_length_ms(unit) {
                 Some(ms) => ms,
-                None if unit.is_empty() && after.is_empty() && total_ms == 0 => 1000,
+                None if is_bare_number => 1000,
                 None => return Err(SpanError::Malformed(excerpt(text))),
             };
             total_ms = total_ms.saturating_add(number.saturating_mul(unit_ms));

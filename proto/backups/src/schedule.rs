@@ -33,6 +33,14 @@ const LAST: &str = "last";
 /// A schedule that was set further in the future was set by a wrong clock.
 const CLOCK_SKEW_MS: u64 = 60_000;
 
+const INTERVAL_MIN_S: u64 = 60;
+
+/// The length of `2026-01-02T03:04:05`.
+const RFC3339_SECONDS_BYTES: usize = 19;
+
+/// The length of `2026-01-02T030405`, the time in a file's name.
+const FILE_TIME_BYTES: usize = 17;
+
 /// The fields of a storage that have no influence on where a backup is written.
 pub const UNPINNED_FIELDS: [&str; 8] = [
     "bwlimit",
@@ -167,7 +175,7 @@ impl BackupSchedule {
     }
 
     fn every_ms(&self) -> u64 {
-        self.every_s.max(60).saturating_mul(1000)
+        self.every_s.max(INTERVAL_MIN_S).saturating_mul(1000)
     }
 }
 
@@ -250,14 +258,15 @@ impl BackupStorage {
 
 /// Returns the name of a backup file of the cluster with this short ID. Names sort by time.
 pub fn file_name(cluster: &str, rfc3339: &str) -> String {
-    format!("peerage-{cluster}-{}Z.age", rfc3339.get(..19).unwrap_or_default().replace(':', ""))
+    let time = rfc3339.get(..RFC3339_SECONDS_BYTES).unwrap_or_default();
+    format!("peerage-{cluster}-{}Z.age", time.replace(':', ""))
 }
 
 /// Returns the cluster's short ID, if `name` is that of a scheduled backup.
 pub fn cluster_of_file(name: &str) -> Option<&str> {
     let (cluster, time) = name.strip_prefix("peerage-")?.strip_suffix("Z.age")?.split_once('-')?;
-    let is_time =
-        time.len() == 17 && time.bytes().all(|byte| byte.is_ascii_digit() || b"-T".contains(&byte));
+    let is_time = time.len() == FILE_TIME_BYTES
+        && time.bytes().all(|byte| byte.is_ascii_digit() || b"-T".contains(&byte));
     (is_time && cluster.bytes().all(|byte| byte.is_ascii_alphanumeric())).then_some(cluster)
 }
 
@@ -281,6 +290,7 @@ pub fn expired_files<'n>(
         older.iter().skip(1).filter_map(|name| time_of_file_ms(name)).chain([new_ms]).collect();
     let jump = if times_ms.len() > 2 { TimeJump::find(&times_ms) } else { None };
 
+    // `new` is one of the `keep` newest.
     let surplus = older.into_iter().rev().skip(keep.saturating_sub(1) as usize);
     let mut expired = Vec::new();
     for name in surplus {

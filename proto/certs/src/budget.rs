@@ -106,6 +106,7 @@ impl Budget {
         budget
     }
 
+    /// Takes `weight` percent of a token at `at_ms`. A failure counts once, whatever its weight.
     pub(super) fn charge_bucket(&mut self, bucket: Bucket, at_ms: u64, weight: u64) {
         let (limit, subject) = bucket;
         if limit == Limit::Failures {
@@ -114,8 +115,8 @@ impl Budget {
         }
         let (size, refill_ms) = limit.bucket();
         let full_at_ms = self.full_ms.entry((limit, subject)).or_default();
-        let cost = (refill_ms.saturating_mul(weight) / 100).min(size * refill_ms);
-        *full_at_ms = at_ms.max(*full_at_ms).saturating_add(cost);
+        let cost_ms = (refill_ms.saturating_mul(weight) / 100).min(size * refill_ms);
+        *full_at_ms = at_ms.max(*full_at_ms).saturating_add(cost_ms);
     }
 
     /// Returns the time at which `count` tokens are available.
@@ -130,6 +131,7 @@ impl Budget {
         }
         let full_at_ms =
             self.full_ms.get(bucket).map_or(now_ms, |full_at_ms| now_ms.max(*full_at_ms));
+        // The bucket holds `count` tokens `size - count` refills before it is full.
         full_at_ms.saturating_add(count * refill_ms).saturating_sub(size * refill_ms)
     }
 

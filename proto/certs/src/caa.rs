@@ -41,6 +41,7 @@ impl Caa {
         claim: &Claim,
         method: &str,
     ) -> Result<(), CaaError> {
+        // Without the CA's names there is nothing to compare the records with.
         let Some(identity) = claim.caa_identities.first() else { return Ok(()) };
         if let Some(Self { tag, .. }) =
             records.iter().find(|record| record.is_critical && !record.has_known_tag())
@@ -52,6 +53,8 @@ impl Caa {
         let uses_issuewild =
             name.starts_with("*.") && records.iter().any(|record| record.has_tag("issuewild"));
         let tag = if uses_issuewild { "issuewild" } else { "issue" };
+        // One record that allows the order is enough, and so is having none with this tag. Otherwise
+        // the error is that of the last record that names this CA, if there is one.
         let mut refusal = None;
         for record in records.iter().filter(|record| record.has_tag(tag)) {
             let (issuer, parameters) = record.value.split_once(';').unwrap_or((&record.value, ""));

@@ -199,10 +199,14 @@ impl Catalog {
     /// order.
     pub fn orphans(&self, roster: &Roster, now_ms: u64) -> impl Iterator<Item = &Slot> {
         let orphans = self.records.iter().filter(move |(slot, record)| {
-            record.changed_ms.saturating_add(ORPHAN_KEPT_MS) < now_ms
-                && record.issued.as_ref().is_none_or(|issued| issued.leaf.until_ms < now_ms)
-                && (!self.specs.contains_key(slot.name.as_str())
-                    || slot.node.is_some_and(|node| !roster.is_current(&node)))
+            let is_old = record.changed_ms.saturating_add(ORPHAN_KEPT_MS) < now_ms;
+            let is_valid =
+                record.issued.as_ref().is_some_and(|issued| issued.leaf.until_ms >= now_ms);
+            if !is_old || is_valid {
+                return false;
+            }
+            !self.specs.contains_key(slot.name.as_str())
+                || slot.node.is_some_and(|node| !roster.is_current(&node))
         });
         orphans.map(|(slot, _)| slot.as_ref())
     }

@@ -123,6 +123,7 @@ impl Fleet {
         let directory = match self.catalog.account(account) {
             Ok(account) if account.limits() == Limits::None => return Vec::new(),
             Ok(account) => &account.directory,
+            // An unknown account is assumed to be at Let's Encrypt.
             Err(_) => DIRECTORIES[0].1,
         };
         let budget = self.rate_limit_budget(directory);
@@ -157,6 +158,7 @@ fn names_of_future_node(spec: &Spec, number: u64) -> Vec<String> {
         .map(|name| name.replace("{node}", &format!("node-{number}")).to_lowercase())
         .collect();
     // The address is not known yet. A unique placeholder shares no rate limit with another address.
+    // `names` is shorter than the spec's list if that has `{address}`.
     let is_by_address = spec.shape == Shape::Address || names.len() < spec.names.len();
     let address = is_by_address.then(|| format!("the address of node-{number}"));
     names.into_iter().chain(address).collect()

@@ -98,6 +98,7 @@ impl<'f> CertCase<'f> {
             issued.leaf.names == *names
                 && matches!(&issued.source, Source::Acme { directory, .. } if *directory == acme_account.directory)
         });
+        // An order that is already open at the CA is resumed, and is not a new one.
         let is_open = self.record.order.as_ref().is_some_and(|order| order.url.is_some());
         let mut buckets = buckets_for_new_certificate(account, names);
         buckets.retain(|(limit, _)| match limit {
@@ -144,10 +145,14 @@ impl<'f> CertCase<'f> {
     /// Returns a node's result of deploying the current certificate, or `None` if it has not tried
     /// yet.
     pub fn deployment_status(&self, node: NodeId) -> Option<&'f Deployed> {
-        let deployed = self.fleet.catalog.record(&self.slot.of(Some(node))).deployed.as_ref();
-        deployed.filter(|deployed| {
-            Some(deployed.subject) == self.deployment_hash()
-                && (deployed.fault.is_none() || deployed.basis == self.retry_trigger_hash())
-        })
+        let deployed = self.fleet.catalog.record(&self.slot.of(Some(node))).deployed.as_ref()?;
+        if Some(deployed.subject) != self.deployment_hash() {
+            return None;
+        }
+        // A failure no longer counts once something has changed that triggers a retry.
+        if deployed.fault.is_some() && deployed.basis != self.retry_trigger_hash() {
+            return None;
+        }
+        Some(deployed)
     }
 }

@@ -100,6 +100,7 @@ impl Fleet {
         let open = open.filter(|case| case.record.permit.is_some());
         let mut busy_plugins = open.filter_map(|case| exclusive_plugin(&case)).collect();
         for earlier in accounts.take_while(|name| *name < account) {
+            // Called only for the plugins that it adds to `busy_plugins`.
             self.queue_with_plugins(earlier, &mut busy_plugins);
         }
         self.queue_with_plugins(account, &mut busy_plugins)
@@ -128,9 +129,10 @@ impl Fleet {
         let (pause, open_max) = self.pause_and_open_order_limit(account);
         let is_recently_changed =
             self.catalog.accounts[account].changed_ms.abs_diff(self.now_ms) < ROLLOVER_MAX_MS;
+        let is_unregistered = acme_account.url.is_none();
         let awaits_account =
-            acme_account.has_pending_setup() && (acme_account.url.is_none() || is_recently_changed);
-        let common_blocker = awaits_account.then_some(OrderBlocker::Account).or(pause);
+            acme_account.has_pending_setup() && (is_unregistered || is_recently_changed);
+        let common_blocker = if awaits_account { Some(OrderBlocker::Account) } else { pause };
 
         // Open orders use their share of the limits first.
         let mut open_orders = OpenOrders {

@@ -90,6 +90,7 @@ impl Realm {
         }
         for value in record.concurrent_values(DEFINITION).skip(1) {
             let Ok(other) = Definition::deserialize(value) else { continue };
+            // `None < Some(false) < Some(true)`, so it stays on only if both sides set it.
             options.autocreate = options.autocreate.min(other.options.autocreate);
             rules = &rules & &other.rules;
         }

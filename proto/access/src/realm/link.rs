@@ -115,8 +115,8 @@ impl RealmLink {
 
     /// Returns `None` for a local or removed user.
     pub(super) fn from_record(record: &Record) -> Option<Self> {
-        if !Self::is_in(record) || record.concurrent_values(REMOVED).any(|mark| mark != REALM_MARK)
-        {
+        let is_removed = record.concurrent_values(REMOVED).any(|mark| mark != REALM_MARK);
+        if !Self::is_in(record) || is_removed {
             return None;
         }
 

@@ -175,6 +175,7 @@ impl RealmStatus {
         // `false` sorts first, so the node of the last sync leads, and the others follow by ID.
         let own_key = (Some(me) != last, me);
         let rank = online.into_iter().filter(|&node| (Some(node) != last, node) < own_key).count();
+        // Rank 0 waits no step, rank 1 one, ranks 2 and 3 two, ranks 4 to 7 three.
         let steps = (rank + 1).next_power_of_two().ilog2();
         TAKEOVER_STEP * steps
     }

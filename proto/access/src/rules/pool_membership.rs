@@ -135,8 +135,10 @@ impl Access {
         let tokens = self.tokens().filter(|token| token.is_valid_at(now_ms));
         for scope in tokens.flat_map(|token| &token.scopes) {
             if let Scope::Role(_, path) = scope {
-                change.changes_rules_of_guest |= before.is_reached_by(path, true, Reading::Sure)
-                    != after.is_reached_by(path, true, Reading::Sure);
+                let propagates = true;
+                let applied = before.is_reached_by(path, propagates, Reading::Sure);
+                let will_apply = after.is_reached_by(path, propagates, Reading::Sure);
+                change.changes_rules_of_guest |= applied != will_apply;
             }
         }
         change
@@ -175,7 +177,8 @@ impl Access {
             let (path, mut edit) =
                 Pool::create_edit(pool.id, &pool.name.given, pool.comment.as_deref(), stamp);
             if pool.removed {
-                edit.set.extend(pool.remove_edit(stamp).1.set);
+                let (_, removal) = pool.remove_edit(stamp);
+                edit.set.extend(removal.set);
             }
             edits.push((path, edit));
         }
@@ -208,6 +211,8 @@ impl Access {
         })
     }
 
+    /// Returns the edits that store `choices` in a guest's entries. `None` stands for no pool.
+    /// Several choices are read as a conflict: the deny rules of each pool apply, and no grants.
     fn entry_edits(
         &self,
         node: NodeId,

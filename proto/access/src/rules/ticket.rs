@@ -220,7 +220,7 @@ impl Ticket {
         // cluster.
         let is_here = match self.datacenter {
             None => is_ours,
-            here => here == datacenter,
+            Some(_) => self.datacenter == datacenter,
         };
         if !is_here {
             return Err(TicketError::Elsewhere);

@@ -76,14 +76,15 @@ fn document_warning(
     let is_section =
         SECTIONS.iter().any(|section| up_to_depth_of(section.name, document) == document);
     if is_section || known.has_document(document) == Some(true) {
-        let is_document = known.documents().any(|path| path == document)
+        let is_document = known.documents().any(|other| other == document)
             || SECTIONS.iter().any(|section| section.name == document && section.id.is_none());
         return (!propagates && !is_document).then(|| not_propagated(path));
     }
 
     let existing = SECTIONS.iter().map(|section| section.name).chain(known.documents());
-    match closest(document, existing.map(|path| up_to_depth_of(path, document))) {
+    match closest(document, existing.map(|other| up_to_depth_of(other, document))) {
         Some(likely) => Some(suggestion(path, &format!("{prefix}{likely}"))),
+        // There is no warning if the caller may not know whether the document exists.
         None => known.has_document(document).map(|_| format!("{path} matches nothing yet")),
     }
 }
@@ -137,6 +138,7 @@ fn up_to_depth_of<'p>(path: &'p str, other: &str) -> &'p str {
     path.match_indices('/').nth(other.matches('/').count()).map_or(path, |(at, _)| &path[..at])
 }
 
+/// Returns the most similar candidate, ignoring case, if the edits change less than half of `name`.
 fn closest<'c>(name: &str, candidates: impl Iterator<Item = &'c str>) -> Option<&'c str> {
     let similar = candidates.filter(|candidate| candidate.len().abs_diff(name.len()) <= TYPOS_MAX);
     let (distance, closest) = similar

@@ -29,6 +29,7 @@ impl Cert {
         let cases = slots.filter_map(|slot| fleet.case(&slot));
         let mut instances: Vec<_> =
             cases.map(|case| CertInstance::from_case(&case, blockers)).collect();
+        // `CertState` is ordered from worst to best.
         instances.sort_by(|a, b| (a.state, &a.node).cmp(&(b.state, &b.node)));
         let (state, why) = match instances.first() {
             Some(worst) => (worst.state, worst.why.clone()),
@@ -72,15 +73,21 @@ impl CertInstance {
             .unwrap_or_else(|| CertState::of_deployments(&deployments));
 
         let is_renewable = case.source().is_ok() && !case.spec.disable;
-        let needs_order = record.issued.is_none()
-            || (is_renewable && case.renewal_reason_and_time().1 <= case.fleet.now_ms);
+        let needs_order = if record.issued.is_none() {
+            true
+        } else if is_renewable {
+            let (_, due_ms) = case.renewal_reason_and_time();
+            due_ms <= case.fleet.now_ms
+        } else {
+            false
+        };
         let step = match &record.order {
             _ if !needs_order => Some(if is_deployed { Step::Deployed } else { Step::Issued }),
             Some(order) if record.permit.is_some() => Some(order.step.max(Step::Permitted)),
             Some(order) => Some(order.step),
             None => case.next_key().map(|_| Step::Key),
         };
-        let attempt = record.order.as_ref().filter(|order| order.attempt.is_some());
+        let attempted_order = record.order.as_ref().filter(|order| order.attempt.is_some());
         Self {
             node: case.slot.node.map(|node| roster.name_of(&node)),
             state,
@@ -89,7 +96,7 @@ impl CertInstance {
             leaf: record.issued.as_ref().map(|issued| issued.leaf.clone()),
             key_id: record.issued.as_ref().map(|issued| issued.key.id.clone()),
             step,
-            holder: attempt.map(|order| roster.name_of(&order.holder)),
+            holder: attempted_order.map(|order| roster.name_of(&order.holder)),
             next_ms: blocker
                 .and_then(OrderBlocker::until_ms)
                 .or(is_renewable.then(|| case.attempt_ms())),
@@ -128,6 +135,7 @@ impl CertState {
         let source = case.source().map_err(|problem| problem.message);
         let (state, why) = match (source, case.last_failure()) {
             _ if case.spec.disable => return Some((Self::Disabled, None)),
+            // A manual certificate's lack of a source only matters once it is due.
             (Err(why), _) if case.spec.issuer != Issuer::Manual => (Self::Failing, why),
             _ if due_ms > now_ms => return None,
             (Err(why), _) if reason == Reason::Age => (Self::Due, why),
@@ -184,7 +192,8 @@ fn deployment_on_node(case: &CertCase, node: NodeId) -> Deployment {
     let last = case.fleet.catalog.record(&case.slot.of(Some(node))).deployed.as_ref();
     let (done, fault) = match case.deployment_status(node) {
         Some(deployed) => (deployed.fault.is_none(), deployed.fault.clone()),
-        None => (false, case.fleet.away.get(&node).map(|_| "the node is down".to_owned())),
+        None if case.fleet.away.contains_key(&node) => (false, Some("the node is down".to_owned())),
+        None => (false, None),
     };
     let serial = last.and_then(|deployed| deployed.serial.clone());
     Deployment { node: case.fleet.roster.name_of(&node), done, serial, fault }

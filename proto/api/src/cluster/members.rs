@@ -186,6 +186,7 @@ impl Member {
     pub fn is_overdue(&self, now_ms: u64) -> bool {
         let Some(maintenance) = &self.maintenance else { return false };
         let mut unheard_ms = self.seen_s.map_or(u64::MAX, |seconds| (seconds * 1000.0) as u64);
+        // Silence from before the maintenance began does not count.
         if !is_in_future(maintenance.since_ms, now_ms) {
             unheard_ms = unheard_ms.min(now_ms.saturating_sub(maintenance.since_ms));
         }

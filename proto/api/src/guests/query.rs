@@ -303,7 +303,9 @@ impl EngineStatus {
     /// Returns whether a problem with this engine is worth reporting. It is not if the engine is
     /// stopped and has no known guests, since it is then probably installed but unused.
     pub fn is_reportable(&self) -> bool {
-        self.health != Health::Absent || self.age_s.is_some() || self.running > Some(0)
+        let has_listed_guests = self.age_s.is_some();
+        let has_running_guests = self.running.is_some_and(|count| count > 0);
+        self.health != Health::Absent || has_listed_guests || has_running_guests
     }
 
     /// Returns a one-sentence description of the engine's problem on `node`, or `None` if there is

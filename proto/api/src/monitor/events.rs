@@ -147,9 +147,9 @@ impl Restricted for Event {
     /// An event about users, a document, a certificate or a guest requires the privilege to view
     /// that resource.
     fn requirement(&self) -> Option<Requirement<'_>> {
-        let [document, id, engine, key, name] = ["path", "id", "engine", "key", "name"]
+        let [document, node_id, engine, key, name] = ["path", "id", "engine", "key", "name"]
             .map(|field| self.data.get(field).and_then(Value::as_str));
-        if let (Some(node), Some(engine), Some(key)) = (id, engine, key) {
+        if let (Some(node), Some(engine), Some(key)) = (node_id, engine, key) {
             return Some(Privilege::GuestAudit.on(Resource::Guest { node, engine, key }));
         }
         Some(match (&*self.kind, document) {
@@ -162,7 +162,7 @@ impl Restricted for Event {
             ("certificate", _) => Privilege::CertAudit.on(Resource::Cert(name.unwrap_or_default())),
             _ => {
                 // Prefer the id: the node may have been renamed since the event.
-                let node = id.or(self.node.as_deref());
+                let node = node_id.or(self.node.as_deref());
                 Privilege::EventsAudit.on(node.map_or(Resource::Root, Resource::Node))
             }
         })

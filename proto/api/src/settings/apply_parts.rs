@@ -29,6 +29,7 @@ pub fn split(documents: &[Document]) -> Vec<Vec<&Document>> {
         documents.iter().partition(|document| Section::of(&document.path).is_some());
     let mut parts: Vec<Vec<&Document>> = Vec::new();
     for group in [free_form, sort_by_references(&built_in)] {
+        // With no room left, each group begins a new part.
         let mut bytes_left = 0;
         for document in group {
             let bytes = estimated_bytes(document);

@@ -52,7 +52,7 @@ pub struct BackupJob {
     pub since_ms: u64,
     /// When someone last asked for a run outside of the schedule. 0 for never.
     pub requested_ms: u64,
-    /// Changes whenever a user saves the job. 0.3 resets it to 0.
+    /// Changes whenever a user saves the job. Version 0.3 resets it to 0.
     #[serde(default)]
     pub revision: u64,
 }
@@ -90,7 +90,7 @@ impl BackupJob {
     }
 
     /// Returns a digest that changes whenever a user saves the job, and so accepts the VMs that it
-    /// selects. A job of 0.3 has no revision, so its filters count, which a rename changes too.
+    /// selects. A job of version 0.3 has no revision, so its filters count, which a rename changes too.
     pub fn selection_digest(&self) -> String {
         let selection = match self.revision {
             0 => serde_json::json!([self.target, self.exclude]),

@@ -385,8 +385,9 @@ impl<'a> Evaluator<'a> {
     /// Returns a deny rule that covers every resource that `grant` does.
     fn overriding_deny_rule(&self, grant: &Grant) -> Option<&'a Grant> {
         self.deny_rules().find(|rule| {
+            let reaches_as_deep = rule.propagate || !grant.propagate;
             rule.place.covers(ResolvedResource::Place(&grant.place), rule.propagate)
-                && (rule.propagate || !grant.propagate)
+                && reaches_as_deep
         })
     }
 
@@ -424,14 +425,16 @@ impl<'a> Evaluator<'a> {
             }
 
             Scope::Role(role, path) => {
-                self.token_role_allows(role, on) && self.token_path_covers(path, true, on)
+                let propagate = true;
+                self.token_role_allows(role, on) && self.token_path_covers(path, propagate, on)
             }
         }
     }
 
     /// Whether a role gives this privilege to a token.
     fn token_role_allows(&self, role: &RoleRef, on: CheckTarget<'_>) -> bool {
-        // Users pass this check unless a rule denies it. Then each task or list item has its own.
+        // `AccessAudit` on anything is only a first check, which users pass unless a rule denies it.
+        // Each task or list item is then checked on its own.
         let is_preliminary =
             self.privilege == Privilege::AccessAudit && matches!(on, CheckTarget::Anywhere);
         match role {
@@ -440,9 +443,11 @@ impl<'a> Evaluator<'a> {
             RoleRef::BuiltIn(BuiltInRole::VmUser) if is_preliminary => true,
             _ => {
                 let granted = self.policy.access.granted_by(role);
-                granted.contains(self.privilege)
-                    || (is_preliminary
-                        && VM_PRIVILEGES.into_iter().any(|privilege| granted.contains(privilege)))
+                if granted.contains(self.privilege) {
+                    return true;
+                }
+                is_preliminary
+                    && VM_PRIVILEGES.into_iter().any(|privilege| granted.contains(privilege))
             }
         }
     }

@@ -18,6 +18,7 @@ impl FailoverStatus {
             if vm.rank() > known.rank() {
                 std::mem::swap(known, &mut vm);
             }
+            // `known` is now the winning report, and `vm` the other one.
             known.candidates.append(&mut vm.candidates);
             known.obstacles.append(&mut vm.obstacles);
             if known.problem.is_none() && !known.is_from_owner {
@@ -73,6 +74,7 @@ impl FailoverStatus {
 }
 
 impl FailoverVm {
+    /// Returns the key by which reports of one VM are compared. The greater one wins.
     fn rank(&self) -> (u64, bool, bool) {
         (self.sequence, self.is_from_owner, self.lease != LeaseState::Unknown)
     }

@@ -154,9 +154,9 @@ pub fn parse_detecting_format(text: &str, name: &str) -> Result<Vec<Document>, A
     match (characters.next(), characters.next()) {
         (Some('{'), _) | (Some('['), Some('{' | ']')) => DocumentFileFormat::Json.read(text, name),
         (Some('['), _) => DocumentFileFormat::Toml.read(text, name),
-        _ => DocumentFileFormat::Yaml
-            .read(text, name)
-            .or_else(|yaml| DocumentFileFormat::Toml.read(text, name).map_err(|_| yaml)),
+        _ => DocumentFileFormat::Yaml.read(text, name).or_else(|yaml_error| {
+            DocumentFileFormat::Toml.read(text, name).map_err(|_| yaml_error)
+        }),
     }
 }
 
@@ -194,7 +194,9 @@ fn split_list_entry(entry: Node) -> Result<(String, Node), FormatError> {
             )));
         }
     };
-    let Some(Value::String(path)) = entry.remove("path").map(|path| path.into_value(true)) else {
+    let as_written = true;
+    let Some(Value::String(path)) = entry.remove("path").map(|path| path.into_value(as_written))
+    else {
         let message = "an entry in the file's list of settings has no `path`";
         return Err(FormatError::Structure(message.to_owned()));
     };

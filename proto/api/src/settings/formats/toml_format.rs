@@ -84,8 +84,11 @@ fn split_at_tables(text: &str, tokens_max: usize) -> Option<Vec<Range<usize>>> {
             }
             _ => {}
         }
-        is_line_start = token.kind() == TokenKind::Newline
-            || is_line_start && token.kind() == TokenKind::Whitespace;
+        is_line_start = match token.kind() {
+            TokenKind::Newline => true,
+            TokenKind::Whitespace => is_line_start,
+            _ => false,
+        };
         if index - chunk_start.index >= tokens_max {
             if table_start == chunk_start {
                 return None;

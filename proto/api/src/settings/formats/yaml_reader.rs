@@ -151,7 +151,8 @@ impl<'t> Reader<'t> {
     /// Reads a key. A scalar is taken as it is written, even if it looks like a number.
     fn read_key(&mut self, event: Event<'t>, depth: usize) -> Result<String, FormatError> {
         let written = event.scalar().map(|(text, _)| text.to_owned());
-        match (written, self.read_node(event, depth)?.into_value(true)) {
+        let as_written = true;
+        match (written, self.read_node(event, depth)?.into_value(as_written)) {
             (Some(key), _) | (None, Value::String(key)) => Ok(key),
             _ => {
                 Err(self
@@ -198,11 +199,12 @@ fn resolve_plain(text: &str) -> Node {
 /// Resolves a scalar with an explicit tag, or returns `None` if it is not of that type.
 fn resolve_tagged(text: &str, tag: &str) -> Option<Node> {
     let number = crate::values::parse_json_strict::<serde_json::Number>(text).ok();
+    let as_written = false;
     let value = match tag {
         "int" => number.filter(|number| !number.is_f64()).map(Value::Number),
         "float" => number.map(Value::Number),
-        "bool" => Some(resolve_plain(text).into_value(false)).filter(Value::is_boolean),
-        "null" => Some(resolve_plain(text).into_value(false)).filter(Value::is_null),
+        "bool" => Some(resolve_plain(text).into_value(as_written)).filter(Value::is_boolean),
+        "null" => Some(resolve_plain(text).into_value(as_written)).filter(Value::is_null),
         _ => None,
     };
     value.map(Node::Value)

@@ -112,6 +112,8 @@ impl Analysis {
             !is_disabled(fields)
                 && read_storage(&path, fields).check_use(StorageUse::Backups).is_ok()
         });
+        // A job is pinned to its storage's location. Changing any other field than the unpinned ones
+        // suspends it until it is saved again.
         let is_suspended = if self.planned.contains(&path) {
             changed.iter().any(|name| !UNPINNED_FIELDS.contains(name))
         } else {
@@ -223,6 +225,7 @@ impl Analysis {
                 });
             }
         } else if new.is_share() {
+            // The volume is on a new storage that has the name of a removed one.
             effects.push(Effect::StorageReplaced);
         }
         // A VM that has followed a new path has the new mount point too.
