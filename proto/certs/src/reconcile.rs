@@ -26,6 +26,10 @@ const STALL_MS: u64 = 10 * MINUTE_MS;
 /// milliseconds.
 const CATCHING_UP_MS: u64 = 5 * SECOND_MS;
 
+/// The share of a certificate's lifetime, in thousandths, after which its renewal no longer waits
+/// for other nodes.
+const URGENT_PERMILLE: u64 = 750;
+
 /// A node's next action for a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NextAction {
@@ -89,7 +93,9 @@ impl Fleet {
         let nodes = match (spec.shape, slot.node) {
             (Shape::Shared, None) => spec.members(&self.roster).map(|member| member.id).collect(),
             (Shape::Shared, Some(_)) => return None,
-            _ => [member.filter(|member| spec.is_for(member, &self.roster))?.id].into(),
+            (Shape::Node | Shape::Address, _) => {
+                [member.filter(|member| spec.is_for(member, &self.roster))?.id].into()
+            }
         };
         let names = spec.names_of(member, self.catalog.authority().ok());
         let record = self.catalog.record(slot);
@@ -126,9 +132,10 @@ impl<'f> CertCase<'f> {
         let turn_ms = self.turn_ms(rank as u64, due_ms);
         let has_turn = turn_ms <= now_ms;
         let is_acme = matches!(source, Source::Acme { .. });
+        let may_make_key = has_turn || rank == 0;
         match (my_attempt, self.next_key()) {
             _ if !is_acme && has_turn => NextAction::Sign,
-            (_, None) if is_acme && (has_turn || rank == 0) => NextAction::MakeKey,
+            (_, None) if is_acme && may_make_key => NextAction::MakeKey,
             (Some(order), Some(key))
                 if order.subject == self.order_inputs_hash(key)
                     && self.stall_deadline_ms() > now_ms =>
@@ -294,7 +301,7 @@ impl<'f> CertCase<'f> {
             } else {
                 u64::MAX
             };
-            due_ms = due_ms.max(issued.leaf.at_ms(750).min(latest_ms));
+            due_ms = due_ms.max(issued.leaf.at_ms(URGENT_PERMILLE).min(latest_ms));
         }
         let pause_ms = self.pause().map_or(0, |failure| failure.pause_ms);
         due_ms.max(pause_ms).max(self.last_failure().map_or(0, |failure| failure.retry_ms))
@@ -306,8 +313,12 @@ impl<'f> CertCase<'f> {
     /// therefore waits for those records.
     pub fn caught_up_ms(&self, returned_ms: u64) -> u64 {
         let can_wait = self.nodes.len() > 1 && self.renewal_reason_and_time().0 == Reason::Age;
-        let issued = self.record.issued.as_ref().filter(|_| can_wait);
-        issued.map_or(0, |issued| (returned_ms + CATCHING_UP_MS).min(issued.leaf.at_ms(750)))
+        match &self.record.issued {
+            Some(issued) if can_wait => {
+                (returned_ms + CATCHING_UP_MS).min(issued.leaf.at_ms(URGENT_PERMILLE))
+            }
+            _ => 0,
+        }
     }
 
     /// Returns the latest failure, unless the settings have changed or a user requested a retry
@@ -364,7 +375,10 @@ impl<'f> CertCase<'f> {
     /// because a DNS hook can take that long.
     pub fn attempt_timeout_ms(&self) -> u64 {
         let Some(plugin) = self.plugin() else { return STALL_MS };
-        let records = self.names.iter().flatten().filter(|_| plugin.is_dns()).count() as u64;
+        let records = match &self.names {
+            Ok(names) if plugin.is_dns() => names.len() as u64,
+            _ => 0,
+        };
         let rounds = records.div_ceil(plugin.challenges_at_once() as u64).max(1);
         STALL_MS
             + records * MINUTE_MS
@@ -390,6 +404,7 @@ impl<'f> CertCase<'f> {
             && self.takeover_ms(node).is_none_or(|at_ms| at_ms > self.fleet.now_ms)
     }
 
+    /// Returns when the others take over from `node`, or `None` if it is online.
     fn takeover_ms(&self, node: &NodeId) -> Option<u64> {
         Some(self.fleet.away.get(node)? + self.spec.takeover * SECOND_MS)
     }

@@ -52,6 +52,7 @@ impl Slot {
 
     /// Returns the edit that writes these entries to the slot's record.
     pub fn edit(&self, entries: impl IntoIterator<Item = Entry>) -> (Path, Edit) {
+        // An entry serializes as an object with one member: `{"field": value}`.
         let fields = entries.into_iter().filter_map(|entry| {
             let Value::Object(tagged) = json!(entry) else { return None };
             let (name, value) = tagged.into_iter().next()?;
@@ -123,10 +124,11 @@ impl Record {
         let order =
             read_field::<Option<Order>>(document, "order").filter(|order| order.replaces == serial);
         let attempt = order.as_ref().and_then(|order| order.attempt);
+        // The field holds the pair `[Key, Material]`.
         let next = document.value("next").and_then(|pair| Key::deserialize(&pair[0]).ok());
-        let next_by = document.fields().find(|(field, ..)| field.as_str() == "next");
+        let next_field = document.fields().find(|(field, ..)| field.as_str() == "next");
         Self {
-            next_by: next_by.map(|(.., change)| change.dot.writer.node),
+            next_by: next_field.map(|(.., change)| change.dot.writer.node),
             next: next.filter(|next| issued.as_ref().is_none_or(|issued| issued.key.id != next.id)),
             permit: read_field::<Option<Permit>>(document, "permit")
                 .filter(|permit| Some(permit.attempt) == attempt),
@@ -162,7 +164,8 @@ fn read_field<T: DeserializeOwned + Default>(document: &Document, name: &str) ->
     document.value(name).and_then(|value| T::deserialize(value).ok()).unwrap_or_default()
 }
 
-/// Returns the newest certificate among concurrent writes.
+/// Returns the newest certificate among concurrent writes, and its [`Material`] as JSON. Each write
+/// holds the pair `[Issued, Material]`.
 fn newest_issued_certificate(document: &Document) -> Option<(Issued, &Value)> {
     let pairs = document.siblings("issued").filter_map(|change| {
         let pair = change.set.get("issued")?;

@@ -148,6 +148,7 @@ impl Spec {
         member: Option<&Member>,
         authority: Option<&Authority>,
     ) -> Result<Vec<String>, FieldProblem> {
+        // The name constraints of the cluster's CA apply only if it is the issuer.
         let authority = authority.filter(|_| matches!(self.issuer, Issuer::Internal { .. }));
 
         let widen = "to sign for more domains, run `peerage ca rotate --permit DOMAIN` and then \
@@ -155,7 +156,8 @@ impl Spec {
         let implied = (self.shape == Shape::Address).then_some(ADDRESS);
         let mut names = BTreeSet::new();
         for name in self.names.iter().map(String::as_str).chain(implied) {
-            if !name.contains('{') {
+            let has_placeholder = name.contains('{');
+            if !has_placeholder {
                 let canonical = canonicalize_name(name);
                 if authority.is_some_and(|ca| !ca.permits(&canonical)) {
                     return Err(names_problem(format!(
@@ -189,7 +191,7 @@ impl Spec {
             return vec![canonicalize_name(&name.replace(NODE, &member.given_name))];
         }
         let mut hosts: Vec<_> =
-            member.addresses.iter().map(|at| canonicalize_name(&at.host())).collect();
+            member.addresses.iter().map(|address| canonicalize_name(&address.host())).collect();
         if self.account().is_some() {
             hosts.retain(|host| host.parse::<IpAddr>().is_ok());
             // Drop private addresses, which a public CA cannot reach. If the node has only private

@@ -57,19 +57,22 @@ impl Loss {
     ) -> Option<Self> {
         let roster = Roster::of(replica);
         let me = replica.node_id();
-        let away: Vec<String> = roster.others(me).map(|id| roster.name_of(&id)).collect();
-        let lacking = match (away.is_empty(), reached.is_empty()) {
-            (true, _) => DataLossReason::Last,
-            (false, _) if confirmed => return None,
-            (false, true) => DataLossReason::Unreached { away },
-            (false, false) => DataLossReason::Unconfirmed {
+        let others: Vec<String> = roster.others(me).map(|id| roster.name_of(&id)).collect();
+        let lacking = if others.is_empty() {
+            DataLossReason::Last
+        } else if confirmed {
+            return None;
+        } else if reached.is_empty() {
+            DataLossReason::Unreached { away: others }
+        } else {
+            DataLossReason::Unconfirmed {
                 asked: reached.iter().map(|id| roster.name_of(id)).collect(),
-            },
+            }
         };
-        let (unseen, _) = replica.delta(seen);
+        let (unseen_changes, _) = replica.delta(seen);
         // Only this node's own changes are at risk, because every other change is on its writer's
         // disk.
-        let own = unseen.iter().filter(|change| change.dot.writer.node == me);
+        let own = unseen_changes.iter().filter(|change| change.dot.writer.node == me);
         let unseen = own.map(|change| &change.path).filter(|path| !path.is_reserved());
         Some(Self {
             datacenter: roster.datacenter_name.clone(),

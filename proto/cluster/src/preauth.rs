@@ -213,7 +213,7 @@ impl HandshakeLimiter {
             return None;
         }
 
-        let (shared, pool) = if self.general.has_one()
+        let (global_bucket, pool) = if self.general.has_one()
             && self.open_general.has_capacity(source, OPEN_MAX - OPEN_FOR_FIRST)
         {
             (&mut self.general, PreauthPool::General)
@@ -230,8 +230,9 @@ impl HandshakeLimiter {
         } else {
             return None;
         };
-        shared.take();
+        global_bucket.take();
         buckets.general.take();
+        // Every handshake counts against "rarely connected", whichever global bucket paid for it.
         buckets.first.take_at_most_one();
         self.open_connections_mut(pool).add_connection(source);
         Some(pool)
@@ -262,7 +263,9 @@ impl HandshakeLimiter {
 
     /// Evicts the half of the sources that have the fullest buckets.
     fn evict_idle_sources(&mut self, now: Duration) {
-        self.sources.values_mut().for_each(|buckets| buckets.refill(now));
+        for buckets in self.sources.values_mut() {
+            buckets.refill(now);
+        }
         let mut fill_ratios: Vec<f64> =
             self.sources.values().map(SourceBuckets::fill_ratio).collect();
         fill_ratios.sort_by(f64::total_cmp);
@@ -281,8 +284,11 @@ impl HandshakeLimiter {
 #[derive(Debug)]
 pub struct PreauthSlots {
     limit: usize,
+    /// The ID of the next slot.
     next: u64,
+    /// The holder of each slot in use, by slot ID, and so oldest first.
     occupied: BTreeMap<u64, Source>,
+    /// How many slots each source holds.
     of_source: BTreeMap<Source, usize>,
 }
 

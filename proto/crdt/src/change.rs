@@ -235,6 +235,7 @@ fn deserialize_interned_actor<'de, D: Deserializer<'de>>(
 
 /// Returns whether a value is small enough to be stored inline in the body.
 fn is_inline_value(value: &Value) -> bool {
+    // A long string cannot fit, so it need not be encoded to find that out.
     value.as_str().is_none_or(|text| text.len() < INLINE_BYTES_MAX)
         && codec::fits(value, &mut [0; INLINE_BYTES_MAX])
 }
@@ -550,7 +551,10 @@ impl SignedChange {
 
     /// Returns whether both are the same change, even if one copy omits superseded values.
     pub(super) fn is_same_change(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0) || self.dot == other.dot && self.hash() == other.hash()
+        if Arc::ptr_eq(&self.0, &other.0) {
+            return true;
+        }
+        self.dot == other.dot && self.hash() == other.hash()
     }
 
     /// Returns the bytes saved by omitting a field's value, or 0 if it cannot be omitted.

@@ -54,8 +54,9 @@ const MEMBER_FIELDS: [&str; 4] = ["admitted", "again", QUOTED_FIELD, EQUIVOCATIO
 /// Returns whether a field of this document is *terminal* (write-once): no change can overwrite or
 /// unset it. Every change that sets it is kept, and the earliest provides the value.
 pub(super) fn is_terminal(path: &Path, field: &Field) -> bool {
-    path.is_reserved() && ENDING_FIELDS.contains(&field.as_str())
-        || path.is_member_record() && MEMBER_FIELDS.contains(&field.as_str())
+    let is_ending_field = path.is_reserved() && ENDING_FIELDS.contains(&field.as_str());
+    let is_member_field = path.is_member_record() && MEMBER_FIELDS.contains(&field.as_str());
+    is_ending_field || is_member_field
 }
 
 /// The merged state of all changes to one path.
@@ -158,8 +159,10 @@ impl Document {
         if !self.is_expired_trial(latest) {
             return Some(latest);
         }
-        let unexpired = visible.find(|change| !self.is_expired_trial(change));
-        if unexpired.is_none() && self.has_seen_removals(latest) { Some(latest) } else { unexpired }
+        if let Some(unexpired) = visible.find(|change| !self.is_expired_trial(change)) {
+            return Some(unexpired);
+        }
+        self.has_seen_removals(latest).then_some(latest)
     }
 
     /// Returns the siblings that no removal hides, newest first.
@@ -270,7 +273,8 @@ impl Document {
     }
 
     /// Returns the causal context for a write to `fields`: for each field, the dots of the changes
-    /// that the write supersedes.
+    /// that the write supersedes. `seen_seq` returns the sequence number up to which all of a
+    /// writer's changes have arrived.
     pub(super) fn causal_context<'a>(
         &self,
         fields: impl Iterator<Item = &'a Field>,
@@ -330,11 +334,11 @@ impl Document {
         if self.conflicted_fields.contains_key(field) {
             return false;
         }
-        match value {
-            None => {
-                siblings.is_empty() || (siblings.len() == 1 && self.unsets(&siblings[0], field))
-            }
-            Some(_) => siblings.len() == 1 && self.value(field.as_str()) == value,
+        match (siblings, value) {
+            ([], None) => true,
+            ([only], None) => self.unsets(only, field),
+            ([_], Some(_)) => self.value(field.as_str()) == value,
+            _ => false,
         }
     }
 

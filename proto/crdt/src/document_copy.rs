@@ -37,7 +37,8 @@ impl Replica {
                 match by_writer.get(&original.dot.writer).and_then(|copies| copies.last()) {
                     Some((_, previous)) => (previous.dot, Some(previous.hash())),
                     None => {
-                        // The offset leaves the version tag in the low bits intact.
+                        // The first change of this writer: give it the next incarnation. The offset
+                        // leaves the version tag in the low bits intact.
                         let incarnation = incarnation.wrapping_add((by_writer.len() as u64) << 48);
                         let writer = Writer { node: self.node_id(), incarnation };
                         let last = Dot { writer, seq: self.vector.seen(&writer) };

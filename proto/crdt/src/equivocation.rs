@@ -56,9 +56,14 @@ impl Replica {
         self.sign_pending_changes();
         self.retire_writer_on_rollback(&stored);
         let record = Path::of_member(&stored.dot.writer.node);
-        let proof = self.document(&record).map(|_| {
-            (record, single_field_edit(EQUIVOCATION_FIELD, stored.equivocation_proof(&change)))
-        });
+        let proof = if self.document(&record).is_some() {
+            Some((
+                record,
+                single_field_edit(EQUIVOCATION_FIELD, stored.equivocation_proof(&change)),
+            ))
+        } else {
+            None
+        };
         let mut outputs = Outputs::default();
         if change.fingerprint() < stored.fingerprint() {
             self.remove_from_log(&stored.dot);
@@ -74,6 +79,7 @@ impl Replica {
                 outputs.notify.push(stored);
             }
         }
+        // `testimony` is the evidence that the caller must write.
         outputs.testimony.extend(proof);
         outputs.testimony.retain(|(path, edit)| self.lacks_evidence(path, edit));
         outputs

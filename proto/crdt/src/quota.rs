@@ -155,8 +155,10 @@ impl Replica {
     /// far over quota. If only the cluster is, changes that free space or remove a member are still
     /// accepted.
     pub(super) fn rejects_as_flood(&self, change: &SignedChange) -> bool {
-        self.is_flooder(&change.dot.writer.node)
-            || self.is_at_storage_ceiling() && !self.is_allowed_at_ceiling(change)
+        if self.is_flooder(&change.dot.writer.node) {
+            return true;
+        }
+        self.is_at_storage_ceiling() && !self.is_allowed_at_ceiling(change)
     }
 
     /// Returns whether `change` frees at least its own size, or is its writer's first to end a
@@ -221,8 +223,8 @@ impl Replica {
     /// Returns the quota for live system records: the reserve plus whatever the settings leave
     /// unused.
     fn records_limit(&self) -> usize {
-        let left = self.limits.total_bytes.saturating_sub(self.settings.sizes.live);
-        self.limits.reserve_bytes + left
+        let unused = self.limits.total_bytes.saturating_sub(self.settings.sizes.live);
+        self.limits.reserve_bytes + unused
     }
 
     /// Checks a local commit against the quota.
@@ -346,8 +348,8 @@ impl Replica {
     pub(super) fn evict_over_quota(&mut self, commit: &mut Commit) {
         let QuotaUsage { settings, records, limit, reserve } = self.usage();
         self.evict_bytes(PoolKind::Settings, settings.total().saturating_sub(limit), commit);
-        let records_limit = reserve.max(records.live);
-        self.evict_bytes(PoolKind::Records, records.total().saturating_sub(records_limit), commit);
+        let records_target = reserve.max(records.live);
+        self.evict_bytes(PoolKind::Records, records.total().saturating_sub(records_target), commit);
     }
 
     /// Evicts all history of the settings regardless of usage, for `peerage settings compact`. One

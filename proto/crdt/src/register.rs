@@ -143,7 +143,9 @@ impl Register {
         self.siblings.iter().any(|sibling| sibling.dot == *dot)
     }
 
-    /// Returns whether a merged change supersedes `change` in this register.
+    /// Returns whether a merged change supersedes `change` in this register. A reference that was
+    /// made before `change` arrived does not count if `change` has itself seen the referrer; see
+    /// [`Self::supersede_siblings`].
     pub(super) fn has_seen(&self, change: &Change, kind: RegisterKind) -> bool {
         self.seen.covers(&change.dot)
             || self.unresolved().iter().any(|UnresolvedRef { referrer, target }| {
@@ -219,10 +221,11 @@ impl Register {
     /// Removes the dots that satisfy `is_stable` from the causal context.
     pub(super) fn trim_context(&mut self, is_stable: impl Fn(&Dot) -> bool) {
         self.seen.retain(|writer, seq| !is_stable(&Dot { writer: *writer, seq }));
-        self.unresolved.take_if(|pending| {
-            pending.retain(|reference| !is_stable(&reference.target));
-            pending.is_empty()
-        });
+        let Some(pending) = &mut self.unresolved else { return };
+        pending.retain(|reference| !is_stable(&reference.target));
+        if pending.is_empty() {
+            self.unresolved = None;
+        }
     }
 
     /// Adds a dot to the causal context, unless it is a sibling.
@@ -421,6 +424,7 @@ impl TrackedChange {
     pub(super) fn bytes_freed_by_overwriting(&self, fields: &[&Field]) -> usize {
         let values = fields.iter().filter(|field| self.change.sets_or_restores(field));
         match self.storage_role() {
+            // All of its values are overwritten, so the whole change stops being live.
             Role::Live if self.value_refs as usize <= values.clone().count() => self.sizes().live,
             Role::Live => values.map(|field| self.change.omittable_bytes(field)).sum(),
             Role::Tombstone | Role::History => 0,

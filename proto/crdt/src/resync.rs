@@ -39,6 +39,7 @@ impl ReplicaSnapshot {
         let abridged = Vec::from_iter(self.changes.iter().filter(|change| change.is_abridged()));
         let mut documents: BTreeMap<&Path, Document> =
             abridged.iter().map(|change| (&change.path, Document::default())).collect();
+        // `u64::MAX` treats every referenced change as arrived, because no more will come.
         for change in &self.changes {
             if let Some(document) = documents.get_mut(&change.path) {
                 document.merge(change.clone(), &|_| u64::MAX);
@@ -111,6 +112,7 @@ impl Replica {
         }
         replica.clock = clock;
         replica.writer = self.writer.filter(|writer| !replica.watermark.has_closed(writer));
+        // Apply the evictions in memory only: the commit below is the difference from the result.
         let mut evictions = Commit::default();
         replica.evict_over_quota(&mut evictions);
         replica.committed(&evictions);

@@ -94,7 +94,7 @@ impl JoinInformation {
                 let short::Content { terms, signature, secret } = short::decode_content(content)?;
                 (Invitation::verify(&codec::encode(&terms), &signature)?, secret)
             }
-            Some(TokenFormat::Long { terms }) => parse_long_format(content, terms)?,
+            Some(TokenFormat::Long { terms: terms_len }) => parse_long_format(content, terms_len)?,
             Some(TokenFormat::Short { .. }) => return Err(TokenError::Damaged),
             None => return Err(TokenError::Version),
         };

@@ -145,6 +145,7 @@ pub(super) fn decode_content(bytes: &[u8]) -> Result<Content, TokenError> {
     Ok(Content { terms, signature, secret })
 }
 
+/// Writes LEB128: seven bits per byte, lowest first, with the top bit set if another byte follows.
 fn write_varint(out: &mut Vec<u8>, mut number: u64) {
     while number > 0x7f {
         out.push(number as u8 | 0x80);

@@ -73,6 +73,8 @@ impl AckCheck {
             // that arrived meanwhile might not have been processed yet.
             (self.unacked_since, self.is_acked) = (None, false);
         } else if counts.questions != before.questions {
+            // The frame was sent at some point in this step. Count from the step's nominal end,
+            // and deduct that step from the timeout below.
             self.unacked_since.get_or_insert(previous_step_start + step);
             self.is_acked = false;
         } else if has_queued_more {

@@ -84,18 +84,18 @@ impl PeerAddrs {
     /// mappings: first the one seen by this node, then those seen by the member that admitted the
     /// peer.
     pub(super) fn addresses_by_preference(&self, roster: RosterAddrs) -> Vec<Address> {
-        let RosterAddrs { advertised: roster, seen } = roster;
-        if roster.is_empty() {
-            return roster;
+        let RosterAddrs { advertised: in_roster, seen } = roster;
+        if in_roster.is_empty() {
+            return Vec::new();
         }
-        let (first, second) = if roster == self.roster_at_hello {
-            (&self.advertised, &roster)
+        let (first, second) = if in_roster == self.roster_at_hello {
+            (&self.advertised, &in_roster)
         } else {
-            (&roster, &self.advertised)
+            (&in_roster, &self.advertised)
         };
         let mut addresses = Vec::with_capacity(first.len() + 1);
-        let seen = self.observed.iter().chain(&seen).copied().map(Address::Ip);
-        for address in first.iter().chain(second).cloned().chain(seen) {
+        let observed = self.observed.iter().chain(&seen).copied().map(Address::Ip);
+        for address in first.iter().chain(second).cloned().chain(observed) {
             if addresses.len() < ADDRESSES_TRIED_MAX && !addresses.contains(&address) {
                 addresses.push(address);
             }

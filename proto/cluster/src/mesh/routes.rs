@@ -31,6 +31,8 @@ const STABLE_AFTER: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 pub struct Routes {
     routes: BTreeMap<NodeId, Route>,
+    /// Limits dials to nodes that were never reached. Such a dial takes a token, which is refunded
+    /// unless it ends in [`Failure::Unreached`].
     first_dials: FirstDialLimiter,
 }
 
@@ -145,7 +147,8 @@ impl Routes {
     /// callers waiting forever.
     pub fn retry_dial_if_node_returned(&mut self, id: NodeId, now: Duration) -> bool {
         let is_due = self.routes.get(&id).is_some_and(|route| route.came_back && !route.is_repeat);
-        let is_begun = is_due && self.begin_dial(id, true, now).is_ok();
+        let after_gossip = true;
+        let is_begun = is_due && self.begin_dial(id, after_gossip, now).is_ok();
         self.routes.entry(id).and_modify(|route| route.is_repeat = is_begun);
         is_begun
     }
@@ -169,8 +172,11 @@ impl Routes {
         let ExistingConnection { standing, age, is_doubted } = existing?;
         let precedence = precedence(standing, new, age);
         if precedence.new_wins() {
-            route.flaps =
-                if age < STABLE_AFTER { route.flaps.saturating_add(is_doubted.into()) } else { 0 };
+            if age >= STABLE_AFTER {
+                route.flaps = 0;
+            } else if is_doubted {
+                route.flaps = route.flaps.saturating_add(1);
+            }
         }
         Some(precedence)
     }

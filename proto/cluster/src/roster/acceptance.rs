@@ -61,7 +61,10 @@ impl Roster {
     /// Returns a message on why a member cannot admit nodes. `None` if it can, or is not a current
     /// member.
     pub fn why_unaccepted(&self, member: &Member) -> Option<String> {
-        match member.unaccepted.as_ref().filter(|_| member.is_current())? {
+        if !member.is_current() {
+            return None;
+        }
+        match member.unaccepted.as_ref()? {
             Unaccepted::Beyond { invite, uses } => {
                 let earlier_users =
                     self.invite_users(invite).take(*uses as usize).map(|(_, id)| id);

@@ -26,6 +26,7 @@ impl Member {
         };
         let removals = Removal::votes_in_document(document);
         let tenure = MemberTenure::from_document(id, document, &given_name);
+        // Without an admission, the first removal stands in for it.
         let admission = match &tenure {
             Some(tenure) => tenure.admission,
             None => changes_setting(document, "removed").next()?,
@@ -54,7 +55,7 @@ impl Member {
             claim,
             own_claim: claim,
             replaces: tenure.as_ref().and_then(MemberTenure::replaced_member),
-            admitted_by: tenure.as_ref().map_or(id, |_| admission.dot.writer.node),
+            admitted_by: if tenure.is_some() { admission.dot.writer.node } else { id },
             admission: tenure.as_ref().map(|tenure| tenure.admission.dot),
             invite,
             earlier_invites: earlier_invites(terms, admitted.at),
@@ -69,7 +70,7 @@ impl Member {
 }
 
 /// Decodes the invitations of earlier memberships from an admission's value. Their times are capped
-/// at that of the admission.
+/// at that of the admission. Each entry of `used` is `[invitation ID, time of use]`.
 fn earlier_invites(terms: Option<&Value>, admitted_at: Hlc) -> Vec<(InviteId, Hlc)> {
     let entries = terms.and_then(|terms| terms.get("used")?.as_array()).into_iter().flatten();
     let invites = entries.take(USED_MAX).filter_map(|entry| {
@@ -92,7 +93,7 @@ fn strings<'d>(document: &'d Document, field: &str) -> impl Iterator<Item = &'d 
 }
 
 /// Returns the public key that a member published for receiving encrypted secrets. Only values
-/// written by the member itself count.
+/// written by the member itself count. The value is `KEY.NONCE`.
 fn sealing_key(id: NodeId, document: &Document) -> Option<SealingId> {
     let own = document.siblings(SEALING).filter(|change| change.dot.writer.node == id);
     own.filter_map(|change| change.set.get(SEALING)?.as_str()?.split_once('.')?.0.parse().ok())

@@ -55,11 +55,11 @@ fn admission_cannot_be_overwritten() {
 #[test]
 fn removal_vote_number_cannot_be_reused() {
     let mut honest = replica_with_members(4);
-    for (n, number, wall_ms) in [(3, 1, 200), (3, 9, 100), (4, 1, 300)] {
+    for (target, number, wall_ms) in [(3, 1, 200), (3, 9, 100), (4, 1, 300)] {
         let removal = edit_setting_fields([("removed", json!({ "number": number }))]);
         let now = Now { wall_ms, ..NOW };
         let written =
-            replica(2).write(&member_path(&node_id(n)), removal, Actor::agent(), wall_ms, now);
+            replica(2).write(&member_path(&node_id(target)), removal, Actor::agent(), wall_ms, now);
         merge_change(&mut honest, written.unwrap().0.change.unwrap());
     }
     let roster = Roster::of(&honest);

@@ -26,7 +26,8 @@ pub fn admission_chain(replica: &Replica, node: &NodeId, links: usize) -> Vec<Si
             break;
         };
         chain.push(change.clone());
-        if change.dot.writer.node == next {
+        let is_founder = change.dot.writer.node == next;
+        if is_founder {
             break;
         }
         next = change.dot.writer.node;
@@ -55,18 +56,18 @@ pub fn departure_proof(replica: &Replica, roster: &Roster, node: &NodeId) -> Vec
 /// none of them ends the membership of `node`.
 pub fn filter_departure_proof(mut changes: Vec<SignedChange>, node: &NodeId) -> Vec<SignedChange> {
     let path = member_path(node);
-    if !changes.iter().any(|change| {
-        change.path == path && (removal::is_removal(change) || change.set.contains_key(LEFT))
-    }) {
+    let mut on_own_record = changes.iter().filter(|change| change.path == path);
+    if !on_own_record.any(|change| removal::is_removal(change) || change.set.contains_key(LEFT)) {
         return Vec::new();
     }
 
     let removals = changes.iter().filter(|change| removal::is_removal(change));
-    let writers: Vec<_> = removals.map(|removal| member_path(&removal.dot.writer.node)).collect();
+    let remover_records: Vec<_> =
+        removals.map(|removal| member_path(&removal.dot.writer.node)).collect();
     changes.retain(|change| {
-        removal::is_removal(change)
-            || (change.path == path && change.set.contains_key(LEFT))
-            || (is_admission(change) && writers.contains(&change.path))
+        let is_leave = change.path == path && change.set.contains_key(LEFT);
+        let admits_remover = is_admission(change) && remover_records.contains(&change.path);
+        removal::is_removal(change) || is_leave || admits_remover
     });
     changes
 }

@@ -83,12 +83,14 @@ impl<'d> MemberTenure<'d> {
         let readmissions: Vec<_> = changes_setting(document, AGAIN)
             .filter(|change| change.dot.writer.node != id && Some(change.stamp()) > left_at)
             .collect();
+        // Prefer the latest admission since the leave, then the first readmission since.
         let admission =
             since_leave.clone().next_back().or(readmissions.first().copied()).or(last_admission)?;
 
-        // For a node that has left there are none, and its last admission gives the times.
+        // A node that has left has neither kind, so its last admission gives the times.
         let stamps = since_leave.chain(readmissions.iter().copied()).map(|change| change.stamp());
         let earliest = stamps.clone().map(|stamp| stamp.at).min();
+        let has_left = earliest.is_none();
         let since = earliest.unwrap_or(admission.at);
         let naming = changes_setting(document, "name")
             .find(|change| change.set.get("name").and_then(Value::as_str) == Some(assigned_name));
@@ -98,7 +100,7 @@ impl<'d> MemberTenure<'d> {
             admitted: stamps.max().unwrap_or(admission.stamp()),
             since,
             claim: naming.map_or(since, |change| change.at.max(since)),
-            left: if earliest.is_none() { leave } else { None },
+            left: if has_left { leave } else { None },
         })
     }
 
@@ -110,6 +112,7 @@ impl<'d> MemberTenure<'d> {
 
 /// Returns the change that admitted a node.
 pub(super) fn admission_of(node: NodeId, document: &Document) -> Option<&SignedChange> {
+    // The name affects only `claim`, which is not used here.
     MemberTenure::from_document(node, document, "").map(|tenure| tenure.admission)
 }
 

@@ -144,6 +144,7 @@ impl Roster {
 
     /// Evaluates the removal votes and updates each node's status.
     pub(super) fn update_removals(&mut self) {
+        // For each (voter, vote number), how many nodes it was used against.
         let mut number_uses: BTreeMap<(NodeId, u64), usize> = BTreeMap::new();
         for number in self.all().flat_map(|member| &member.removals).flat_map(Removal::solo_numbers)
         {
@@ -153,9 +154,11 @@ impl Roster {
         let mut changed = Vec::new();
         for member in self.all() {
             let is_final = self.has_final_removal(member, &number_uses);
-            let is_removed = is_final || !member.has_refuted_removal;
+            let votes_take_effect = is_final || !member.has_refuted_removal;
             let standing = match (member.removals.first(), &member.left) {
-                (Some(removal), _) if is_removed => MembershipState::Removed(removal.asked.clone()),
+                (Some(removal), _) if votes_take_effect => {
+                    MembershipState::Removed(removal.asked.clone())
+                }
                 (_, Some(ending)) => MembershipState::Left(ending.clone()),
                 (_, None) => MembershipState::Member,
             };
@@ -222,7 +225,7 @@ fn vote_reusing_number<'r>(
 }
 
 /// Returns the change that cast a vote against `node`. Of several by one member, it is the one with
-/// the lowest number.
+/// the lowest number. Numbers start at 1, so 0 ranks last, like a missing number.
 fn vote_change<'r>(
     replica: &'r Replica,
     node: &NodeId,

@@ -55,7 +55,8 @@ impl Epoch<'_> {
         let Some(creation) = self.document.siblings(ENDED).last() else { return false };
         let creator = creation.dot.writer.node;
         let ended_at_creation = creation.set.get(ENDED).and_then(Value::as_u64);
-        (creator == me || is_trusted(roster, &creator))
+        let is_creator_trusted = creator == me || is_trusted(roster, &creator);
+        is_creator_trusted
             && ended_at_creation.is_some_and(|ended| ended >= count_ended_memberships(roster))
             && self.key_holders(roster).iter().all(|node| *node == me || is_trusted(roster, node))
     }
@@ -223,6 +224,7 @@ pub fn has_secrets(replica: &Replica) -> bool {
 fn needed_epochs(replica: &Replica) -> Vec<Epoch<'_>> {
     let mut needed: Vec<Epoch<'_>> = epochs(replica).collect();
     if needed.len() > EPOCH_FILTER_THRESHOLD {
+        // The empty prefix selects the settings, and `@` the system records.
         let documents = replica.documents("").chain(replica.documents("@"));
         let values = documents.flat_map(|(_, document)| document.fields());
         let used: BTreeSet<EpochId> = values.filter_map(|(_, value, _)| epoch_of(value)).collect();
@@ -280,7 +282,10 @@ pub fn prepare_wrap_jobs(
     let datacenter = replica.datacenter();
     let jobs = wraps.iter().filter_map(|Wrap { epoch: id, node }| {
         let epoch = Epoch { id: *id, document: replica.document(&epoch_path(id))? };
-        let recipient_key = roster.member(node).filter(|_| is_trusted(roster, node))?.sealing?;
+        if !is_trusted(roster, node) {
+            return None;
+        }
+        let recipient_key = roster.member(node)?.sealing?;
         Some(KeyWrapJob { datacenter, key: epoch.key(replica)?, node: *node, recipient_key })
     });
     jobs.collect()
@@ -305,8 +310,10 @@ pub fn repair_own_keys(replica: &Replica, rng: &mut impl CryptoRng) -> Vec<(Path
             continue;
         }
         let mut edit = Edit::default();
-        let own = epoch.key(replica);
-        match own.and_then(|key| key.wrap_for_node(datacenter, &me, &ring.own().public(), rng)) {
+        let known_key = epoch.key(replica);
+        match known_key
+            .and_then(|key| key.wrap_for_node(datacenter, &me, &ring.own().public(), rng))
+        {
             Some(wrap) => drop(edit.set.insert(field.clone(), wrap.into())),
             None => drop(edit.unset.insert(field.clone())),
         }

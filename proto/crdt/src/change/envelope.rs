@@ -12,7 +12,8 @@ use super::signing::Signature;
 use super::validation::check_well_formed;
 use super::{CHANGE_BYTES_MAX, Change, ChangeError, ENCODED_BYTES_MAX, VERSION};
 
-/// Size of the envelope before the body, in bytes, without the signature's Merkle audit path.
+/// Size of the envelope before the body, in bytes, without the signature's Merkle audit path: the
+/// version, the batch size and index, the signature, and the body's length.
 const HEAD_BYTES: usize = 1 + 2 + SIGNATURE_LEN + 4;
 
 /// The MessagePack encoding of a detached value (a large field value stored after the body), or
@@ -81,6 +82,7 @@ pub(super) fn append_encoded_change(
 pub(super) fn encode_detached_values(change: &Change) -> Vec<Option<ByteBuf>> {
     let values = change.detached.iter().map(|(field, value)| {
         let mut bytes = Vec::with_capacity(value.omittable_bytes + 1);
+        // An omitted value is not in `set`, and yields `None`.
         codec::append(&mut bytes, change.set.get(field)?);
         Some(bytes.into())
     });

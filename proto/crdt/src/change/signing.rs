@@ -148,7 +148,8 @@ impl<'de> Deserialize<'de> for Signature {
 #[derive(Debug, Default)]
 pub struct SignatureCache {
     /// The most recently verified signatures, each with the data that it covers. Several members
-    /// often forward the same change in quick succession.
+    /// often forward the same change in quick succession. An entry is (Merkle root, cluster, first
+    /// dot of the batch, batch size, signature).
     claims: InternCache<(Hash, DataCenterId, Dot, u8, [u8; SIGNATURE_LEN])>,
     /// The most recently hashed node at each tree level: its two children, and its hash.
     nodes: [Option<([Hash; 2], Hash)>; DEPTH_MAX],
@@ -182,6 +183,7 @@ fn signed_message(datacenter: DataCenterId, first: &Dot, count: u8, root: &Hash)
     codec::encode(&(datacenter, first, count, ByteArray::new(*root)))
 }
 
+/// Hashes an inner node. The 1 prefix distinguishes it from a leaf (RFC 6962).
 fn node_hash(left: &Hash, right: &Hash) -> Hash {
     sha256(&[&[1], left, right])
 }
@@ -198,19 +200,27 @@ fn merkle_root(bodies: &[Hash], paths: &mut [Vec<Hash>]) -> Hash {
     }
     let (left, right) = bodies.split_at(left_subtree_size(bodies.len()));
     let (left_paths, right_paths) = paths.split_at_mut(left.len());
-    let left = merkle_root(left, left_paths);
-    let right = merkle_root(right, right_paths);
-    left_paths.iter_mut().for_each(|path| path.push(right));
-    right_paths.iter_mut().for_each(|path| path.push(left));
-    node_hash(&left, &right)
+    let left_root = merkle_root(left, left_paths);
+    let right_root = merkle_root(right, right_paths);
+    for path in left_paths {
+        path.push(right_root);
+    }
+    for path in right_paths {
+        path.push(left_root);
+    }
+    node_hash(&left_root, &right_root)
 }
 
 /// Returns the audit path length for leaf `index` in a tree of `count` leaves.
 fn audit_path_len(index: usize, count: usize) -> usize {
-    match left_subtree_size(count) {
-        _ if count == 1 => 0,
-        left if index < left => 1 + audit_path_len(index, left),
-        left => 1 + audit_path_len(index - left, count - left),
+    if count == 1 {
+        return 0;
+    }
+    let left_size = left_subtree_size(count);
+    if index < left_size {
+        1 + audit_path_len(index, left_size)
+    } else {
+        1 + audit_path_len(index - left_size, count - left_size)
     }
 }
 

@@ -20,6 +20,7 @@ impl SignedChange {
         check_well_formed(self)?;
         let is_record = is_small_record(&self.path);
         let size_max = match is_record {
+            // Evidence embeds another change.
             true if self.is_equivocation_evidence() => 2 * RECORD_CHANGE_BYTES_MAX,
             true => RECORD_CHANGE_BYTES_MAX,
             false => CHANGE_BYTES_MAX,
@@ -27,9 +28,9 @@ impl SignedChange {
         if self.size_bytes() > size_max {
             return Err(ChangeError::Content("it exceeds the size limit"));
         }
-        if is_record
-            && (self.remove || self.unset.iter().any(|field| field.as_str() != UNSETTABLE_FIELD))
-        {
+        let deletes_data =
+            self.remove || self.unset.iter().any(|field| field.as_str() != UNSETTABLE_FIELD);
+        if is_record && deletes_data {
             return Err(ChangeError::Content(
                 "the change tries to delete an internal record of the \
                  cluster, or one of its fields",

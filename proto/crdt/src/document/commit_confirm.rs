@@ -145,6 +145,7 @@ impl Document {
             return permanent.set.get(field);
         }
         let latest = visible.next()?;
+        // A removal that the trial had not seen takes effect when the trial expires.
         if self.has_seen_removals(latest) { latest.trial.as_ref()?.before.get(field) } else { None }
     }
 

@@ -47,7 +47,8 @@ impl Document {
         let mut evicted = Vec::new();
         for stamp in self.superseded.keys() {
             let Some(tracked) = self.history.get(stamp) else { continue };
-            if excess == 0 || (stamp.at.wall_ms() >= before_ms && size <= bytes_max) {
+            let is_within_limits = stamp.at.wall_ms() >= before_ms && size <= bytes_max;
+            if excess == 0 || is_within_limits {
                 break;
             }
             if can_evict(&tracked.change.dot) {
@@ -56,6 +57,7 @@ impl Document {
                 evicted.push(tracked.change.clone());
             }
         }
+        // The loop above only selects. Evict now, and report only what was evicted.
         evicted.retain(|change| self.evict_change(change.stamp(), change.dot));
         evicted
     }

@@ -214,6 +214,7 @@ impl Document {
     /// which all of a writer's changes have arrived.
     pub(crate) fn without_change(&self, dot: &Dot, seen_seq: &dyn Fn(&Writer) -> u64) -> Self {
         let mut document = Self::default();
+        // Merge as if nothing had arrived yet, and resolve all references at the end.
         for change in self.changes().filter(|change| change.dot != *dot) {
             document.merge_without_refresh(change.clone(), &|_| 0);
         }

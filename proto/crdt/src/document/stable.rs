@@ -126,6 +126,7 @@ impl Document {
         let not_newer = self.history.values().take_while(|tracked| tracked.change.stamp() <= stamp);
         let superseded = not_newer.filter(|tracked| tracked.is_superseded());
         let mut dropped = Vec::from_iter(superseded.map(|tracked| tracked.change.clone()));
+        // Evict the stable ones, and report only what was evicted.
         dropped.retain(|change| {
             is_stable(&change.dot) && self.evict_change(change.stamp(), change.dot)
         });
@@ -183,7 +184,8 @@ impl<'d> TombstoneView<'d> {
         // Another change to a field that the tombstone unsets would become visible again.
         let mut still_unset =
             tombstone.unset.iter().filter(|field| document.has_sibling(field, &tombstone.dot));
-        if !still_unset.all(|field| self.touched.get(field) == Some(&1)) {
+        let is_only_change = still_unset.all(|field| self.touched.get(field) == Some(&1));
+        if !is_only_change {
             return false;
         }
 

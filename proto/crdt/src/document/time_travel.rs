@@ -53,6 +53,7 @@ impl Document {
     ) -> BTreeSet<&'d Field> {
         let stored_dots: BTreeSet<Dot> = self.changes().map(|change| change.dot).collect();
         let mut unknown = BTreeSet::new();
+        // An omitted value is unknown until a newer change overwrites or removes it.
         for change in past {
             if change.remove {
                 unknown.clear();
@@ -91,6 +92,7 @@ impl Document {
 /// Returns the field values that `changes` alone produce, once the trials due at `cutoff_ms` expire.
 fn replay(changes: &[&SignedChange], cutoff_ms: u64) -> BTreeMap<Field, Value> {
     let mut document = Document::default();
+    // `u64::MAX` treats every referenced change as arrived, because no more will come.
     for &change in changes {
         document.merge(change.clone(), &|_| u64::MAX);
     }

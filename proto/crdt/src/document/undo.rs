@@ -37,6 +37,7 @@ impl Document {
             kept.iter().partition(|change| self.is_expired_trial(change));
         let left_out = [undone.clone(), expired_trials].concat();
         let mut restored = Self::default();
+        // `u64::MAX` treats every referenced change as arrived, because no more will come.
         for change in permanent {
             restored.merge(change.clone(), &|_| u64::MAX);
         }
@@ -49,6 +50,7 @@ impl Document {
             {
                 continue;
             }
+            // The earlier value is lost if an undone change overwrote a write whose value is gone.
             let is_lost = referenced_dots(&undone, field).any(|dot| {
                 !should_undo(dot)
                     && !kept.iter().any(|change| provides_or_supersedes(change, field, dot))
@@ -75,8 +77,10 @@ impl Document {
 
     /// Returns whether any part of `change` is still in effect.
     pub fn is_in_force(&self, change: &SignedChange) -> bool {
-        change.touched_fields().any(|field| self.has_sibling(field, &change.dot))
-            || (change.remove && self.tombstones.has_sibling(&change.dot))
+        if change.touched_fields().any(|field| self.has_sibling(field, &change.dot)) {
+            return true;
+        }
+        change.remove && self.tombstones.has_sibling(&change.dot)
     }
 }
 
@@ -91,6 +95,6 @@ fn referenced_dots<'c>(
 /// Returns whether `change` makes the write `dot` to `field` available or irrelevant: either it is
 /// that write and still has the value, or it supersedes that write.
 fn provides_or_supersedes(change: &SignedChange, field: &Field, dot: &Dot) -> bool {
-    (change.dot == *dot && change.omitted_fields().all(|omitted| omitted != field))
-        || change.is_based_on(field, dot)
+    let provides = change.dot == *dot && change.omitted_fields().all(|omitted| omitted != field);
+    provides || change.is_based_on(field, dot)
 }

@@ -95,7 +95,8 @@ impl Replica {
         ignore_retention: bool,
         now: Now,
     ) -> Option<GcProposal> {
-        if self.watermark.version() != self.stored_watermark.version() {
+        let is_last_round_stored = self.watermark.version() == self.stored_watermark.version();
+        if !is_last_round_stored {
             return None;
         }
         let age_ms = self.limits.history_age.as_millis() as u64;
@@ -120,7 +121,9 @@ impl Replica {
         let keep = if ignore_retention { 0 } else { self.limits.history_changes };
         let before_ms = if ignore_retention { u64::MAX } else { recent_ms.start };
         let is_stable = coverage_after_round(self.watermark.clone(), &proposal);
-        for document in self.documents.values().filter(|document| document.sizes().markers > 0) {
+        let with_tombstones =
+            self.documents.values().filter(|document| document.sizes().markers > 0);
+        for document in with_tombstones {
             let view = document.tombstone_view();
             let expired = view.expired_tombstones(keep, before_ms).into_iter();
             let droppable = expired.filter(|tombstone| view.can_drop(tombstone, &is_stable));
@@ -169,6 +172,7 @@ impl Replica {
                     self.last_write_time(writer).is_none_or(|at| !recent_ms.contains(&at.wall_ms()))
                 });
             }
+            // A writer that advanced in the last few seconds is not inactive.
             writers.retain(|writer| earlier_vector.seen(writer) == self.durable.seen(writer));
             closes.extend(writers.into_iter().filter_map(|writer| self.closing_summary(writer)));
         }
@@ -233,11 +237,15 @@ impl Replica {
     fn lacks_changes_in_proposal(&self, proposal: &GcProposal) -> bool {
         let has_open =
             proposal.vector.iter().all(|(writer, seq)| self.has_stored_up_to(writer, *seq));
-        !has_open
-            || !proposal.closes.iter().all(|&ClosedWriter { writer, seen, ref beyond, .. }| {
+        if !has_open {
+            return true;
+        }
+        let has_closed =
+            proposal.closes.iter().all(|&ClosedWriter { writer, seen, ref beyond, .. }| {
                 self.has_stored_up_to(&writer, seen)
                     && beyond.iter().all(|&seq| self.knows(&Dot { writer, seq }))
-            })
+            });
+        !has_closed
     }
 
     /// Returns whether the changes of `writer` up to `seq` are durable, or the writer is closed.
@@ -287,6 +295,7 @@ impl Replica {
         self.watermark = Arc::new(self.watermark.with_round(certificate));
         let mut outputs = Outputs::default();
         for ClosedWriter { writer, .. } in &proposal.closes {
+            // No more changes of a closed writer will arrive, so release all that are held back.
             let dots = self.holdback.take_completed(*writer, u64::MAX);
             outputs.notify.extend(self.collect_released_changes(&dots));
         }
@@ -323,7 +332,8 @@ impl Replica {
     /// and drops empty documents.
     pub(crate) fn trim_stable_state(&mut self) {
         let watermark = self.watermark.clone();
-        if watermark.version().cuts == 0 {
+        let applied_rounds = watermark.version().cuts;
+        if applied_rounds == 0 {
             return;
         }
         for document in self.documents.values_mut() {

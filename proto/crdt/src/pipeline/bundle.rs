@@ -104,7 +104,7 @@ impl PushQueue {
     }
 
     /// Returns when to push, given the minimum `delay` after the last push, or `None` if the queue
-    /// is empty. Zero means at once.
+    /// is empty. Zero means at once, as does a `delay` of `None`.
     fn deadline(&self, delay: Option<Duration>) -> Option<Duration> {
         if self.changes.is_empty() {
             return None;
@@ -120,17 +120,18 @@ impl PushQueue {
     }
 
     fn take_changes(&mut self, now: Duration) -> Vec<SignedChange> {
-        let pushed = if self.commits > 0 { Some(now) } else { self.last_push };
-        mem::replace(self, Self { last_push: pushed, ..Self::default() }).changes
+        let last_push = if self.commits > 0 { Some(now) } else { self.last_push };
+        mem::replace(self, Self { last_push, ..Self::default() }).changes
     }
 }
 
 impl PushBatcher {
     /// Records the duration of a commit.
     pub fn note_commit(&mut self, duration: Duration) {
-        let longest = WAIT_MAX / WAIT_COMMITS;
-        let sum = self.mean_commit_time * (SMOOTHING - 1) + duration.min(2 * longest);
-        self.mean_commit_time = (sum / SMOOTHING).min(longest);
+        let mean_max = WAIT_MAX / WAIT_COMMITS;
+        let sample = duration.min(2 * mean_max);
+        let weighted_sum = self.mean_commit_time * (SMOOTHING - 1) + sample;
+        self.mean_commit_time = (weighted_sum / SMOOTHING).min(mean_max);
     }
 
     /// Records that another member pushed changes.
@@ -182,8 +183,8 @@ impl PushBatcher {
     fn busy_delay(&self) -> Duration {
         let active_peers = self.active_peer_count();
         let commits = BUSY_WAIT_COMMITS.max(BUSY_WAIT_COMMITS_PER_NODE * active_peers);
-        (self.mean_commit_time * commits)
-            .min((CROWD_WAIT_PER_NODE * active_peers).clamp(WAIT_MAX, CROWD_WAIT_MAX))
+        let delay_max = (CROWD_WAIT_PER_NODE * active_peers).clamp(WAIT_MAX, CROWD_WAIT_MAX);
+        (self.mean_commit_time * commits).min(delay_max)
     }
 
     /// Takes the changes to push now. `key` is the local node's key.

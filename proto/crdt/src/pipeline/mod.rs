@@ -219,6 +219,8 @@ impl<R> WritePipeline<R> {
         receipt: bool,
         now: Now,
     ) -> Result<AcceptedWrite, WriteError> {
+        // The fields that each edit sets. Without `receipt` it stays empty, so the loop below does
+        // nothing.
         let mut touched: Vec<BTreeSet<Field>> = Vec::new();
         if receipt {
             touched.extend(edits.iter().map(|(_, edit)| edit.set.keys().cloned().collect()));
@@ -289,8 +291,9 @@ impl<R> WritePipeline<R> {
         let mut errors = Vec::new();
         for (path, edit) in mem::take(&mut self.pending.outputs.testimony) {
             if self.replica.lacks_evidence(&path, &edit) {
+                let receipt = false;
                 let written =
-                    self.write(vec![(path, edit)], Actor::agent(), incarnation(), false, now);
+                    self.write(vec![(path, edit)], Actor::agent(), incarnation(), receipt, now);
                 errors.extend(written.err());
             }
         }
@@ -329,6 +332,7 @@ impl<R> WritePipeline<R> {
     /// abridged.
     pub fn compact(&mut self) -> u64 {
         let outputs = self.replica.compact();
+        // `Forget` deletes a change, and `Put` stores its abridged copy.
         let ops = outputs.commit.ops.iter();
         let evicted = ops.filter(|op| matches!(op, StoreOp::Forget(_) | StoreOp::Put(_))).count();
         self.add_to_group(outputs);
@@ -349,8 +353,9 @@ impl<R> WritePipeline<R> {
     /// durable, the reply could reveal that write, so it is held until the commit.
     #[must_use = "a returned reply must be sent"]
     pub fn release_or_hold_read_reply(&mut self, reply: R) -> Option<R> {
-        let writing = self.committing.as_ref().is_some_and(|(_, group)| group.has_local_write);
-        if !writing && !self.pending.has_local_write {
+        let is_committing_write =
+            self.committing.as_ref().is_some_and(|(_, group)| group.has_local_write);
+        if !is_committing_write && !self.pending.has_local_write {
             return Some(reply);
         }
         self.reply_after_commit(reply);
@@ -364,18 +369,18 @@ impl<R> WritePipeline<R> {
     }
 
     /// Queues notifications for expired trials, and for changes that have waited too long for the
-    /// rest of their commit. Returns those changes.
+    /// rest of their commit. Returns only the latter.
     pub fn notify_overdue(&mut self, now: Now) -> &[SignedChange] {
         if self.replica.trials_due().is_some_and(|due| due <= now.mono) {
             let outputs = self.replica.end_trials(now);
             self.add_to_group(outputs);
         }
-        let before = self.pending.outputs.notify.len();
+        let first_overdue = self.pending.outputs.notify.len();
         if self.replica.overdue_at().is_some_and(|due| due <= now.mono) {
             let outputs = self.replica.notify_overdue(now);
             self.add_to_group(outputs);
         }
-        &self.pending.outputs.notify[before..]
+        &self.pending.outputs.notify[first_overdue..]
     }
 
     fn add_to_group(&mut self, outputs: Outputs) {

@@ -49,7 +49,7 @@ impl Replica {
         }
         // A peer accepts an abridged change (one stripped of overwritten values) only after the
         // newer changes that overwrote those values. So abridged changes are sent last, newest
-        // first.
+        // first. The other changes have the key `None`, which sorts before them.
         changes
             .sort_by_cached_key(|change| change.is_abridged().then_some(Reverse(change.stamp())));
         let new_heads = self.signed_heads.values().filter(|head| !since.covers(&head.dot));
@@ -108,7 +108,8 @@ impl Replica {
     }
 
     /// Returns whether a peer claims to have seen changes that no signature proves. Call it after
-    /// the peer's vector was [absorbed](Self::absorb).
+    /// the peer's vector was [absorbed](Self::absorb). Returns `false` if the peer sent more signed
+    /// heads than one session verifies, because the rest may hold the proof.
     pub fn is_unproven(&self, seen: &ProvenVector) -> bool {
         seen.tallies.len() <= SIGNED_HEADS_PER_SYNC
             && seen.vector.iter().any(|(&writer, &seq)| self.needs_proof(&Dot { writer, seq }))

@@ -34,6 +34,7 @@ impl Replica {
                 self.retire_closed_writers();
             }
         }
+        // Once the disk has caught up, share one copy of the watermark.
         if self.watermark.version() == self.stored_watermark.version() {
             self.stored_watermark = self.watermark.clone();
         }
@@ -46,7 +47,8 @@ impl Replica {
     /// Every member has these changes, so they are never sent again.
     pub(crate) fn retire_closed_writers(&mut self) {
         let watermark = self.stored_watermark.clone();
-        if watermark.version().cuts == 0 {
+        let applied_rounds = watermark.version().cuts;
+        if applied_rounds == 0 {
             return;
         }
         self.durable.retain(|writer, _| !watermark.has_closed(writer));

@@ -10,6 +10,9 @@ use crate::{
     awaited_commit, is_seen, seen_up_to,
 };
 
+/// Number of superseded changes that pruning leaves in a certificate record's history.
+const CERT_HISTORY_CHANGES: usize = 2;
+
 impl Replica {
     /// Merges a change from a peer. A known change, or one from another cluster, has no effect. If
     /// `relay` is set, a new change is also queued for forwarding.
@@ -47,10 +50,10 @@ impl Replica {
             // The writer signed two changes with this dot.
             Some(stored) => {
                 let would_replace = change.fingerprint() < stored.fingerprint();
-                if would_replace
-                    && (self.omits_live_values(&change)
-                        || self.is_flooded_by(&change.dot.writer.node))
-                {
+                if would_replace && self.omits_live_values(&change) {
+                    return Outputs::rejected();
+                }
+                if would_replace && self.is_flooded_by(&change.dot.writer.node) {
                     return Outputs::rejected();
                 }
                 return self.resolve_equivocation(stored, change, now);
@@ -136,6 +139,7 @@ impl Replica {
         }
 
         // The change may close a gap in the vector, which resolves references and completes commits.
+        // With 0, the entry advances only over the changes that are in the log.
         if self.advance_vector(dot.writer, 0) {
             outputs.commit.advances.push((dot.writer, self.vector.seen(&dot.writer)));
         }
@@ -237,7 +241,7 @@ impl Replica {
         let (history_changes, history_bytes) = match path.as_str().starts_with(Path::CERT_RECORDS) {
             // Certificate records keep little history, because each renewal writes many progress
             // updates and a certificate chain that are never read again.
-            true => (2, 0),
+            true => (CERT_HISTORY_CHANGES, 0),
             false => (self.limits.history_changes, self.limits.history_bytes),
         };
         let before = document.sizes();

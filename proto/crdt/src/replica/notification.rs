@@ -76,6 +76,7 @@ impl Replica {
         previous: &Self,
         unnotified: &BTreeSet<Dot>,
     ) -> Vec<SignedChange> {
+        // The new count marks every snapshot of `previous` as stale.
         self.gc_rounds = previous.gc_rounds + 1;
         let mut to_notify = Vec::new();
         for (writer, log) in &previous.log {
