@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use peerage_guest::vm::{HardwareItem, VmId, VmOutcome};
+use peerage_helper::vms::RECORD_EXTENSION;
 use peerage_vm::domain::Domain;
 use peerage_vm::render::{domain_xml, incoming_xml};
 use serde_json::{Value, json};
@@ -306,6 +307,18 @@ fn copy_beside_its_original_does_not_revive_a_revoked_key() {
     let guest = FakeGuest::new();
     assert!(guest.boot(&host, &host.spec("copy").id).contains("ssh"));
     assert_eq!(guest.read("home/debian/.ssh/authorized_keys"), "ssh-rsa own\n");
+}
+
+#[test]
+fn restore_warns_if_it_cannot_read_which_logins_were_revoked() {
+    let host = TestHost::new();
+    let id = create(&host);
+    let backup = host.write_backup("web");
+    std::fs::write(host.worker.state.path(&id, RECORD_EXTENSION), "{").unwrap();
+
+    // Whether the restore goes on depends on the other checks of the host's records.
+    let _ = host.request(&json!({"backup": {"restore": [backup, {"name": "copy"}]}}));
+    assert!(host.take_output().contains("logins that it has revoked work again"));
 }
 
 #[test]

@@ -131,7 +131,10 @@ fn drop_revoked_login(worker: &Worker, original_id: &VmId, saved: &mut VmSpec) {
             saved.cloud_init = original.cloud_init;
         }
         Ok(_) => {}
-        Err(error) => warn!(vm = %original_id, %error, "cannot read the original's record"),
+        // A damaged record is a reason to restore, so it must not stop the restore.
+        Err(why) => worker.channel.warn(format_args!(
+            "the record of the original cannot be read, so logins that it has revoked work again: {why}"
+        )),
     }
 }
 
