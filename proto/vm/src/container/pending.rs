@@ -19,9 +19,7 @@ impl ContainerSpec {
         };
         compare("hostname", |spec| spec.settings.to_details().hostname);
         compare("nesting", |spec| spec.nesting.to_string());
-        compare("user-ids", |spec| {
-            if spec.mounts.is_empty() { "own" } else { "shared" }.to_owned()
-        });
+        compare("user-ids", |spec| if spec.has_own_ids() { "own" } else { "shared" }.to_owned());
         if setup::adds_addresses(old, self) {
             compare("addresses", setup::describe_addresses);
         }

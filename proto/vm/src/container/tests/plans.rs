@@ -162,3 +162,10 @@ fn rollback_without_the_directories_keeps_the_range_of_ids() {
     assert!(current.has_own_ids());
     assert!(!plan_rollback(&STRICT, &current, &saved).unwrap().spec.has_own_ids());
 }
+
+#[test]
+fn container_with_high_ids_has_no_pending_change_of_its_range() {
+    let started = ContainerSpec { has_high_ids: true, ..with_host_access() };
+    let changed = change(&started, json!({"remove_mounts": ["/media"]})).unwrap();
+    assert_eq!(changed.changes_since(&started), []);
+}
