@@ -105,6 +105,7 @@ pub enum Entry {
     Next(Option<Key>, Material),
     Order(Option<Order>),
     Permit(Permit),
+    #[serde(rename = "trouble")]
     Failure(Option<FailedAttempt>),
     Window(Window),
     Revocation(Revocation),
