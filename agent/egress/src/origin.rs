@@ -3,7 +3,6 @@
 use hyper::Uri;
 
 use super::ConnectionError;
-use super::http::invalid_request;
 
 /// The scheme, host and port of a URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,7 +18,8 @@ impl Origin {
             Some("https") => true,
             Some("http") => false,
             _ => {
-                return Err(invalid_request("the address does not begin with https:// or http://"));
+                let message = "the address does not begin with https:// or http://";
+                return Err(ConnectionError::InvalidRequest(message.to_owned()));
             }
         };
         let host = url.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();

@@ -23,7 +23,8 @@ use super::pool::Pools;
 use super::privilege_set::PrivilegeSet;
 use super::realm::Realms;
 use super::record::{
-    AuditStamp, COMMENT, MADE_ON, NAME, REMOVED, ROOT, Record, Subject, parse_field, set_field_edit,
+    AuditStamp, COMMENT, MADE_ON, NAME, REMOVED, ROOT, Record, Subject, insert_or_remove,
+    parse_field, set_field_edit,
 };
 use super::resource_path::{ResourcePath, ResourcePathError};
 use super::role::{BuiltInRole, RoleRef};
@@ -606,13 +607,6 @@ impl Access {
             _ => matches!(subject, Subject::Role(id) if grant.role == RoleRef::Custom(id)),
         }
     }
-}
-
-pub(super) fn insert_or_remove<I: Ord, T>(map: &mut BTreeMap<I, Arc<T>>, id: I, entry: Option<T>) {
-    match entry {
-        Some(entry) => map.insert(id, Arc::new(entry)),
-        None => map.remove(&id),
-    };
 }
 
 /// Returns each session in the record of [`Subject::Ended`], with its expiry.

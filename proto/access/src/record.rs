@@ -5,6 +5,7 @@
 //! right requires sure; denying one requires only maybe.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use peerage_crdt::{Actor, Document, Edit, Field, Path, Replica};
 use peerage_types::id::{GrantId, GroupId, NodeId, RoleId, TokenId, UserId};
@@ -253,6 +254,14 @@ impl AuditStamp {
     pub(super) fn to_json(&self) -> Value {
         json!({MADE_ON: self.by, "who": self.actor.who, "at_ms": self.at_ms})
     }
+}
+
+/// Stores a decoded record in a view, or removes it if the record is gone.
+pub(crate) fn insert_or_remove<I: Ord, T>(map: &mut BTreeMap<I, Arc<T>>, id: I, entry: Option<T>) {
+    match entry {
+        Some(entry) => map.insert(id, Arc::new(entry)),
+        None => map.remove(&id),
+    };
 }
 
 #[cfg(test)]

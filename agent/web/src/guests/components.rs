@@ -58,26 +58,6 @@ pub(super) fn render_state_badge(view: &View, guest: &Guest) -> Markup {
     }
 }
 
-/// Renders a warning notice around some paragraphs.
-pub(super) fn render_warning_notice(paragraphs: &Markup) -> Markup {
-    html! { div.notice.warned { i.g.warn aria-hidden="true" {} div { (paragraphs) } } }
-}
-
-/// Renders a table whose last column has each row's buttons, or `if_empty` if there are no rows.
-pub(crate) fn render_action_table(
-    view: &View,
-    headings: &[&str],
-    rows: &Markup,
-    if_empty: &str,
-) -> Markup {
-    if rows.0.is_empty() {
-        return html! { div.body { p.soft { (if_empty) } } };
-    }
-    let mut columns = Vec::from_iter(headings.iter().map(|label| Column::new("", label)));
-    columns.push(Column::actions(view));
-    html! { table.list.cards { thead { tr { (view.render_headings(&columns)) } } tbody { (rows) } } }
-}
-
 /// Returns the form value that identifies a guest.
 pub(super) fn guest_form_value(guest: &Guest) -> String {
     format!("{}/{}/{}", guest.node_id, guest.engine, guest.key)

@@ -10,9 +10,8 @@ use peerage_api::guests::failover::{
 };
 use peerage_api::{ApiError, Operation as _};
 
-use super::components::render_warning_notice;
 use crate::menu::Page;
-use crate::page::with_error_status;
+use crate::page::{render_warning, with_error_status};
 use crate::state::render_node_link;
 use crate::view::View;
 use crate::widgets::layout::Confirmation;
@@ -55,13 +54,13 @@ async fn render_page(view: &View, error: Option<&ApiError>) -> Response {
         div.stack data-live[is_changing] {
             @if let Some(error) = error { (view.render_error(error)) }
             @if let Some(order) = &status.disarmed {
-                (render_warning_notice(&html! {
+                (render_warning(html! {
                     p.break #disarmed { b { ((labels.disarmed_by)(&order.by)) } }
                     @if let Some(reason) = &order.reason { p.break { (reason) } }
                 }))
             }
             @for shortage in &status.shortages {
-                (render_warning_notice(&html! { p.break { (view.render_message(&shortage.message())) } }))
+                (render_warning(html! { p.break { (view.render_message(&shortage.message())) } }))
             }
             @if status.nodes.is_empty() && status.vms.is_empty() {
                 section.panel { div.nil {

@@ -8,8 +8,7 @@ use peerage_api::guests::health::{AcknowledgeVm, GetVmHealth, NodeVmProblem, VmP
 use peerage_api::guests::vms::vm_resource;
 use peerage_api::guests::{Engine, Guest};
 
-use super::components::render_warning_notice;
-use crate::page::VM_HEALTH_PATH;
+use crate::page::{VM_HEALTH_PATH, render_warning};
 use crate::view::View;
 
 pub(super) async fn show_health(view: View) -> Response {
@@ -22,7 +21,7 @@ pub(super) async fn show_health(view: View) -> Response {
         header.head { h1 { (labels.title) } }
         div.stack {
             @if !health.unknown.is_empty() {
-                (render_warning_notice(&html! { p { ((labels.unknown)(&health.unknown.join(", "))) } }))
+                (render_warning(html! { p { ((labels.unknown)(&health.unknown.join(", "))) } }))
             }
             @if health.problems.is_empty() { section.panel { div.nil { p { (labels.none) } } } }
             @for entry in &health.problems { (render_problem(&view, entry)) }
@@ -59,7 +58,7 @@ fn render_problem(view: &View, NodeVmProblem { node, node_id, problem }: &NodeVm
         VmProblemKind::RestoredCopy => labels.allow_both,
         _ => labels.leave_off,
     };
-    render_warning_notice(&html! {
+    render_warning(html! {
         p.break {
             a.named href={ "/guests/" (node_id) "/libvirt/" (uuid) } { (node) "/" (problem.name) }
         }

@@ -10,8 +10,8 @@ use peerage_api::guests::{DrainNode, DrainReport, Engine, ResumeNode, StepOutcom
 use peerage_api::text::url_encoded;
 use serde::Deserialize;
 
-use super::components::{TOPIC, render_warning_notice};
-use crate::page::{render_checkbox, render_field};
+use super::components::TOPIC;
+use crate::page::{render_checkbox, render_field, render_warning};
 use crate::view::View;
 
 /// Whether a plan starts or ends the maintenance of a node.
@@ -105,7 +105,7 @@ fn render_plan_page(
         div.stack {
             @if let Err(error) = plan { (view.render_error(error)) }
             @for engine in plan.iter().flat_map(|plan| &plan.unseen) {
-                (render_warning_notice(&html! { p { (view.render_message(engine)) } }))
+                (render_warning(html! { p { (view.render_message(engine)) } }))
             }
             @if let Ok(plan) = plan { (view.render_vm_warnings(&plan.vm_warnings)) }
             form.panel #plan method="post" action=(view.current_url) {

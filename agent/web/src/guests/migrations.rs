@@ -8,8 +8,7 @@ use peerage_api::ApiError;
 use peerage_api::guests::migration::{ListMigrations, Migration, Resolution, ResolveMigration};
 use peerage_api::guests::vms::vm_resource;
 
-use super::components::render_warning_notice;
-use crate::page::{MIGRATIONS_PATH, with_error_status};
+use crate::page::{MIGRATIONS_PATH, render_warning, with_error_status};
 use crate::state::render_node_link;
 use crate::view::View;
 use crate::widgets::layout::Confirmation;
@@ -39,7 +38,7 @@ async fn render_page(view: &View, error: Option<&ApiError>) -> Response {
         div.stack data-live[!list.migrations.is_empty()] {
             @if let Some(error) = error { (view.render_error(error)) }
             @if !list.missing.is_empty() {
-                (render_warning_notice(&html! { p { ((labels.missing)(&list.missing.join(", "))) } }))
+                (render_warning(html! { p { ((labels.missing)(&list.missing.join(", "))) } }))
             }
             @if list.migrations.is_empty() { section.panel { div.nil { p { (labels.none) } } } }
             @for migration in &list.migrations { (render_migration(view, migration)) }

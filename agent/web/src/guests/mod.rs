@@ -28,7 +28,7 @@ use axum::Router;
 use axum::routing::{get, post};
 use peerage_server::api::Agent;
 
-pub(super) use self::components::{render_action_table, render_guest_search_results};
+pub(super) use self::components::render_guest_search_results;
 pub(super) use self::node::{render_guest_and_tag_panels, render_maintenance_buttons};
 pub(super) use self::vms::{render_backup_panels, render_container_button, render_create_button};
 use crate::menu::Page;

@@ -18,9 +18,9 @@ use peerage_server::api::Agent;
 use super::forms::{UploadForm, render_upload};
 use super::{notice_for_storage, render_node_tabs, render_task};
 use crate::assets::UPLOAD_SCRIPT;
-use crate::guests::render_action_table;
 use crate::page::{render_field, with_error_status};
 use crate::view::View;
+use crate::widgets::table::render_action_table;
 
 pub(crate) const IMPORT_PATH: &str = "/guests/import";
 pub(crate) const GUIDE_TOPIC: &str = "import";

@@ -98,6 +98,21 @@ impl View {
     }
 }
 
+/// Renders a table whose last column has each row's buttons, or `if_empty` if there are no rows.
+pub(crate) fn render_action_table(
+    view: &View,
+    headings: &[&str],
+    rows: &Markup,
+    if_empty: &str,
+) -> Markup {
+    if rows.0.is_empty() {
+        return html! { div.body { p.soft { (if_empty) } } };
+    }
+    let mut columns = Vec::from_iter(headings.iter().map(|label| Column::new("", label)));
+    columns.push(Column::actions(view));
+    html! { table.list.cards { thead { tr { (view.render_headings(&columns)) } } tbody { (rows) } } }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -21,9 +21,8 @@ use serde_json::json;
 
 pub use self::entry::PoolEntry;
 pub use self::expected::ExpectedVm;
-use super::access_map::insert_or_remove;
 use super::names::{Name, Named, find_by_name_or_id, impl_named, resolve_name_conflicts};
-use super::record::{AuditStamp, COMMENT, NAME, REMOVED, Record, parse_field};
+use super::record::{AuditStamp, COMMENT, NAME, REMOVED, Record, insert_or_remove, parse_field};
 use super::resource_path::pool_path;
 
 /// Maximum number of pools.

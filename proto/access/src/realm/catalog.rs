@@ -11,8 +11,7 @@ use super::link::{RealmLink, RealmUserState};
 use super::status::{RealmStatus, STATUS_RECORDS};
 use super::trust::RealmTrust;
 use super::validation::realm_name;
-use crate::access_map::insert_or_remove;
-use crate::record::Record;
+use crate::record::{Record, insert_or_remove};
 
 /// The realms, their status, and the users that are linked to them.
 #[derive(Debug, Clone, Default, PartialEq)]

@@ -19,9 +19,9 @@ use super::job::follow_vm_task;
 use super::widgets::choices::Choices;
 use super::widgets::entries::{Entries, EntryError};
 use super::widgets::{Widgets, render_warning, render_warnings};
-use crate::guests::render_action_table;
 use crate::page::with_error_status;
 use crate::view::View;
+use crate::widgets::table::render_action_table;
 
 pub(super) const PATH: &str = "/guests/recover";
 

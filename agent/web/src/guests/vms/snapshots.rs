@@ -15,8 +15,8 @@ use super::target::render_unavailable;
 use super::widgets::entries::{Entries, EntryError, error_to_show, with_rejection_status};
 use super::widgets::row_action::RowAction;
 use super::widgets::{Widgets, render_warning};
-use crate::guests::render_action_table;
 use crate::view::View;
+use crate::widgets::table::render_action_table;
 
 /// Deeper snapshots are not indented further, so that the table keeps its width.
 const INDENT_MAX: usize = 8;

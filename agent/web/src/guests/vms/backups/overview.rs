@@ -13,12 +13,11 @@ use peerage_api::{ApiError, ErrorCode};
 use super::job_schedule::describe_retention;
 use super::job_selection::describe;
 use super::{job, list_url, readiness};
-use crate::guests::render_action_table;
 use crate::guests::vms::widgets::render_warning;
 use crate::guests::vms::widgets::row_action::RowAction;
 use crate::state::render_node_link;
 use crate::view::View;
-use crate::widgets::table::Column;
+use crate::widgets::table::{Column, render_action_table};
 
 /// Number of VMs that the table shows at first. It starts with the most urgent.
 const ROWS_MAX: usize = 200;

@@ -8,10 +8,10 @@ use peerage_api::text::url_encoded;
 use peerage_types::time::is_in_future;
 
 use super::list_url::{PATH, restore_url};
-use crate::guests::render_action_table;
 use crate::guests::vms::widgets::render_warnings;
 use crate::guests::vms::widgets::row_action::RowAction;
 use crate::view::View;
+use crate::widgets::table::render_action_table;
 
 pub(crate) fn render_list(view: &View, list: &ApiResult<VmBackupList>) -> Markup {
     render_panel(view, list, &Markup::default())
