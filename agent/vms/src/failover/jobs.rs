@@ -304,7 +304,9 @@ impl FailoverWork {
         let (mut events, _input) = self.vms.start_worker(request, context).await?;
         loop {
             match events.next().await {
-                VmEvent::Output(line) if warnings_in(&line).is_empty() => self.report(job, &line),
+                VmEvent::Output(line) if warnings_in(&line).is_empty() => {
+                    job.print(&self.with_elapsed(&line))
+                }
                 VmEvent::Output(warning) => job.print(&warning),
                 VmEvent::Done(Err(error)) if error.kind == VmErrorKind::Cancelled => {
                     return Err(WorkerError::Superseded(error.message));
@@ -317,9 +319,13 @@ impl FailoverWork {
 
     /// Adds a line to the task, with the time since the former owner fell silent.
     fn report(&self, job: &JobContext, line: &str) {
-        let Some(since_ms) = self.vm.silent_since_ms else { return job.report(line) };
+        job.report(&self.with_elapsed(line));
+    }
+
+    fn with_elapsed(&self, line: &str) -> String {
+        let Some(since_ms) = self.vm.silent_since_ms else { return line.to_owned() };
         let seconds = self.vms.0.node.now().wall_ms.saturating_sub(since_ms) / 1000;
-        job.report(&format!("after {seconds} s: {line}"));
+        format!("after {seconds} s: {line}")
     }
 }
 
