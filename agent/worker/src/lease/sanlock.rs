@@ -43,6 +43,7 @@ const SANLK_ACQUIRE_LOCKSPACE: i32 = -241;
 const SANLK_ACQUIRE_IDDISK: i32 = -242;
 const SANLK_ACQUIRE_IDLIVE: i32 = -243;
 const SANLK_ACQUIRE_OWNED: i32 = -244;
+const SANLK_ACQUIRE_OTHER: i32 = -245;
 const SANLK_HOSTID_BUSY: i32 = -262;
 
 /// Stands in for the code of a command that has failed without printing one.
@@ -53,7 +54,7 @@ const UNKNOWN_ERROR: i32 = -1;
 const ALREADY_ADDED: [i32; 3] = [-libc::EAGAIN, -libc::EEXIST, -libc::EINPROGRESS];
 
 /// The results for which [`acquire`] returns `false`, so that its caller tries again.
-const CONTENDED: [i32; 9] = [
+const CONTENDED: [i32; 10] = [
     -libc::EAGAIN,
     -libc::EBUSY,
     -libc::EEXIST,
@@ -63,6 +64,8 @@ const CONTENDED: [i32; 9] = [
     SANLK_ACQUIRE_IDDISK,
     SANLK_ACQUIRE_IDLIVE,
     SANLK_ACQUIRE_OWNED,
+    // The ballot of this host has committed another host as the owner.
+    SANLK_ACQUIRE_OTHER,
 ];
 
 /// What a command has printed, and the error code in that.
