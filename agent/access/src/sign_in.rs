@@ -409,7 +409,10 @@ impl SignIn {
             Some((realm, link)) => {
                 match self.ask_directory(realm, UserQuery::Subject(&link.subject), &password).await
                 {
-                    PasswordCheck::Unavailable { cause, .. } => {
+                    PasswordCheck::Unavailable { cause, was_sent } => {
+                        if !was_sent {
+                            self.refund(attempt);
+                        }
                         return Err(self.unavailable(realm, &cause));
                     }
                     PasswordCheck::Expired => {

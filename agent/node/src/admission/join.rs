@@ -460,7 +460,7 @@ async fn dial_seed_at(
     }
 
     let hint = address.ip().and_then(small_mtu_hint);
-    let cause = hint.unwrap_or_else(|| format!("no answer within {}", HumanDuration(DIAL_TIMEOUT)));
+    let cause = hint.unwrap_or_else(|| format!("no answer within {}", HumanDuration(time_limit)));
     Err(SeedDialError::Failed(cause))
 }
 
