@@ -212,11 +212,13 @@ pub(super) async fn print_document(
         ));
     }
     if let Some(fields) = &document.in_force {
-        let removed = false;
-        console.print_info(match describe_change(fields, &[], removed) {
-            fields if fields.is_empty() => "no valid state is known".to_owned(),
-            fields => format!("the last valid state: {fields}"),
-        });
+        if fields.is_empty() {
+            console.print_info("no valid state is known");
+        } else {
+            let removed = false;
+            let fields = describe_change(fields, &[], removed);
+            console.print_info(format_args!("the last valid state: {fields}"));
+        }
     }
     check_decrypted(document.unopened.iter())
 }

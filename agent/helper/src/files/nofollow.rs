@@ -48,7 +48,10 @@ pub fn resolve_configured_path(path: &Path) -> io::Result<PathBuf> {
             continue;
         };
         let is_trusted = is_trusted_uid(link.uid()) && resolved.ancestors().all(is_protected);
-        if !is_trusted || links == LINKS_MAX {
+        if links == LINKS_MAX {
+            return Err(rustix::io::Errno::LOOP.into());
+        }
+        if !is_trusted {
             return Err(io::Error::other(format!(
                 "{} is a symbolic link that a user other than root could change, so it is not followed",
                 next.display()

@@ -28,7 +28,12 @@ pub(crate) async fn store(
     layout: Layout,
     source: impl AsyncRead + Unpin,
 ) -> Result<String, StorageError> {
-    if cluster_of_file(&upload.name).is_none() || !(1..=BYTES_MAX).contains(&upload.bytes) {
+    if !(1..=BYTES_MAX).contains(&upload.bytes) {
+        return Err(StorageError::Invalid(format!(
+            "a backup file must have 1 to {BYTES_MAX} bytes"
+        )));
+    }
+    if cluster_of_file(&upload.name).is_none() {
         return Err(StorageError::Invalid(format!(
             "{:.80} is not a valid name for a backup file",
             upload.name
