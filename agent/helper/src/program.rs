@@ -19,7 +19,7 @@ const OUTPUT_BYTES_MAX: u64 = 256 << 20;
 /// Maximum length of a program's error output in a message, in characters.
 const MESSAGE_CHARS_MAX: usize = 400;
 
-/// Space-separated programs, and their Debian package. Its name for dnf follows in parentheses.
+/// Space-separated programs, and their Debian package. For some, the name for dnf follows in parentheses.
 const PACKAGES: [(&str, &str); 13] = [
     ("bridge ip", "iproute2"),
     ("ceph mount.ceph rados rbd", "ceph-common"),

@@ -348,8 +348,8 @@ impl View {
         shown
     }
 
-    /// Returns the number on a page's menu entry. For a page of settings, it is how many of its
-    /// documents are named in notices.
+    /// Returns the number on a page's menu entry. For most pages of settings, it is how many of
+    /// their documents are named in notices.
     fn count_alerts(&self, page: Page) -> usize {
         let failures = self.notice_messages(NoticeTopic::Consumers);
         let local_notices = self.status().into_iter().flat_map(|status| &status.notices);

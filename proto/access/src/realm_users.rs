@@ -141,7 +141,7 @@ impl Realm {
             .users(&self.name)
             .filter(|(_, link)| link.is_of(self) && link.subject == subject);
         let mut users: Vec<_> = links.filter_map(|(id, _)| access.account(&id)).collect();
-        // A user that a sign-in has created has the derived ID, and `true` sorts last.
+        // The first user that a sign-in creates has the ID with number 0, and `true` sorts last.
         users.sort_by_key(|user| user.id == self.user_id(subject, 0));
         users
     }

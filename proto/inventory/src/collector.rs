@@ -114,7 +114,8 @@ impl GuestCollector {
                     .insert(source, SourceState { status, guests, confirmed_ms: Some(now_ms) });
             }
             Report::Unchanged => {
-                // `known_ms` is set while the engine is in trouble, when its old list is not current.
+                // A failing engine has `known_ms`, or no `confirmed_ms` if it never responded. Its old
+                // list is not current.
                 if let Some(state) = self.sources.get_mut(&source)
                     && state.status.known_ms.is_none()
                     && state.confirmed_ms.is_some()

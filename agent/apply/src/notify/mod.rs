@@ -47,7 +47,8 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a target's delivery failure stays visible after its queue has become empty.
 const FAILURE_TTL: Duration = Duration::from_secs(300);
 
-/// The number of refusals in a row after which the newest message is tried ahead of the oldest.
+/// The number of refusals in a row after which the newest message is tried too, if the oldest is refused
+/// again.
 const REFUSALS_BEFORE_SKIPPING: u32 = 2;
 
 /// Notification counters of this node.

@@ -108,7 +108,8 @@ fn parse(text: &str, path: &Path) -> Result<Table, AllowlistError> {
     })
 }
 
-/// Writes the merged allowlist, and renames the former file, which `has_entries` unless it is empty.
+/// Writes the merged allowlist, and renames the former file. `has_entries` says whether that has
+/// any key.
 fn save(text: &str, path: &Path, former_path: &Path, has_entries: bool) -> io::Result<()> {
     let former_mode = fs::metadata(former_path)?.mode();
     let mut mode = fs::metadata(path).map_or(former_mode, |metadata| metadata.mode()) & 0o777;

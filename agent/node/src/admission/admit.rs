@@ -172,7 +172,7 @@ impl<S: AdmissionTransport> Admitter<S> {
         self.check_replaced_member_is_gone(&validated).await?;
         let observed_addresses = self.check_joiner_reachable(attempt).await?;
 
-        // Admissions that query the other members happen one at a time.
+        // An admission that queries the other members is not batched.
         let skips_batching = validated.terms.needs_usage_query(self.me);
         let batch_ticket = (!skips_batching).then(|| self.pending.batch.add_joiner());
         widen_window_for_snapshot(connection);

@@ -68,7 +68,7 @@ impl DuplicateDetector {
         hello: &Hello,
         remote: SocketAddr,
     ) -> Result<(), Refusal> {
-        // An identity probe does not stay connected.
+        // Neither an identity probe nor a bulk connection becomes the peer's member connection.
         if hello.only_looks {
             return Ok(());
         }

@@ -154,7 +154,7 @@ async fn render_cert_page(
 fn render_action_buttons(view: &View, cert: &Cert) -> Markup {
     let labels = &view.messages().certs;
     let path = item_path(CERTS, &cert.name);
-    // States sort from the worst to the best. `Waiting` is the last one before `Ordering`.
+    // The most urgent state sorts first. `Waiting` is the last one before `Ordering`.
     let can_order = cert.state <= CertState::Waiting;
     html! {
         div.acts {

@@ -61,7 +61,7 @@ impl CertAlerts {
         let look_at = view.messages().summary.look_at;
         let mut urgent: Vec<_> =
             certs.iter().filter(|cert| cert.state.needs_attention() || cert.ends_soon).collect();
-        // States sort from the worst to the best.
+        // The most urgent state sorts first.
         urgent.sort_by_key(|cert| cert.state);
         let items = html! {
             @if let Some(rotation) = &rotation {

@@ -138,7 +138,8 @@ fn up_to_depth_of<'p>(path: &'p str, other: &str) -> &'p str {
     path.match_indices('/').nth(other.matches('/').count()).map_or(path, |(at, _)| &path[..at])
 }
 
-/// Returns the most similar candidate, ignoring case, if the edits change less than half of `name`.
+/// Returns the most similar candidate, ignoring case, if at most [`TYPOS_MAX`] edits are needed and
+/// they change less than half of `name`.
 fn closest<'c>(name: &str, candidates: impl Iterator<Item = &'c str>) -> Option<&'c str> {
     let similar = candidates.filter(|candidate| candidate.len().abs_diff(name.len()) <= TYPOS_MAX);
     let (distance, closest) = similar

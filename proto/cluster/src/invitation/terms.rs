@@ -66,7 +66,7 @@ impl Terms {
 
     /// Returns whether `member` must query other members before it admits a node with this
     /// invitation. It must if the invitation has a use limit, or is strict and was issued by
-    /// another node. The query precedes each admission, so such admissions happen one at a time.
+    /// another node. The query precedes each admission, so such admissions are not batched.
     pub fn needs_usage_query(&self, member: NodeId) -> bool {
         self.uses.is_some() || (self.strict && self.issuer != member)
     }

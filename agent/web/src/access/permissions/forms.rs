@@ -177,7 +177,8 @@ impl<'a> FormRenderer<'a> {
         autocomplete: &str,
     ) -> Markup {
         let id = self.field_id(name);
-        // Only the form that sets a password needs one. The form that adds a user does not.
+        // Only the form that sets a password always needs one. A new user may have none, and only
+        // some tokens need one.
         let is_required = self.form_name == "password";
         Input {
             id: &id,

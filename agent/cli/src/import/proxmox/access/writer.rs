@@ -136,8 +136,8 @@ impl<'a> AccessWriter<'a> {
             let item = format!("user {name}");
             let is_active = user.enabled && (user.expires == 0 || user.expires > now);
             let existing = self.user(name).filter(|user| is_marked(&user.comment));
-            let is_imported = match existing {
-                Some(existing) if existing.enabled && !is_active => {
+            let is_imported = match existing.map(|user| user.enabled) {
+                Some(is_enabled) if is_enabled && !is_active => {
                     let reason = "it is enabled here, but disabled or expired in Proxmox VE";
                     self.report.record(Outcome::Kept, &item, reason);
                     true

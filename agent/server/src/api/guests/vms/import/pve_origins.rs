@@ -24,7 +24,7 @@ impl Serve<RecordPveVms> for Agent {
         for PveVm { node, pool, vmid, uuid, macs } in request.vms {
             let machine = uuid.and_then(|id| machine_id_hash(id.as_str()));
             let macs = macs.iter().filter_map(|text| mac(text)).take(MACS_MAX).collect();
-            // Of a VM that is on no member, only the pool that its copy should join is recorded.
+            // A VM that is on no member is recorded only if its copy should join a pool.
             let Some(node) = node else {
                 if let Some(name) = pool {
                     let pool = visibility.find_pool(&name, Privilege::PoolModify)?.id;
