@@ -16,15 +16,13 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
-use peerage_types::codec::DecodeError;
-
 pub use codes::{CloseCode, RefusalCode, StreamCode};
-pub use duplicate_identity::DuplicateIdentityProof;
+pub use duplicate_identity::{BootId, DuplicateIdentityProof};
 pub use hello::{
-    BootId, DIGEST_BYTES_MAX, HELLO_BYTES_MAX, Hello, HelloResponse, MACHINE_BYTES_MAX,
-    MESSAGE_BYTES_MAX, NAME_BYTES_MAX, PROOF_BYTES_MAX, Refusal, VERSION_BYTES_MAX, encode_proof,
-    truncate_message,
+    DIGEST_BYTES_MAX, HELLO_BYTES_MAX, Hello, HelloResponse, MACHINE_BYTES_MAX, MESSAGE_BYTES_MAX,
+    NAME_BYTES_MAX, PROOF_BYTES_MAX, Refusal, VERSION_BYTES_MAX, encode_proof, truncate_message,
 };
+use peerage_types::codec::DecodeError;
 pub use relay::{RELAY_PACKET_BYTES_MAX, RelayMessage};
 pub use stream::{ClockReading, StreamKind};
 

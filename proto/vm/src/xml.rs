@@ -145,3 +145,8 @@ pub(crate) fn escape(value: impl Display) -> String {
         .replace('>', "&gt;")
         .replace('\'', "&apos;")
 }
+
+/// Reads the bus, the slot and the function of a device.
+pub(crate) fn parse_pci_address(node: Node<'_, '_>) -> Option<[u8; 3]> {
+    Some([hex(node, "address@bus")?, hex(node, "address@slot")?, hex(node, "address@function")?])
+}

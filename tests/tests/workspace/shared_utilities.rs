@@ -102,6 +102,7 @@ fn decisions_read_neither_messages_nor_versions() {
         // These compare two messages, so as not to repeat one.
         "agent/cli/src/rollout/mod.rs",
         "agent/server/src/api/access/realms/checks.rs",
+        "agent/web/src/rollout/mod.rs",
         "agent/web/src/summary/health.rs",
         // It leaves out a hint that quotes a command.
         "agent/web/src/widgets/input.rs",

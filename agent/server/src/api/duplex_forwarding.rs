@@ -184,14 +184,9 @@ struct IncomingStream {
     connections: mpsc::Receiver<Connection>,
 }
 
-impl IncomingStream {
-    /// Returns whether the forwarding member is known to have restarted since it opened the stream.
-    fn has_peer_restarted(&self) -> bool {
-        match (self.boot, self.agent.boot_of(self.node)) {
-            (Some(at_open), Some(current)) => at_open != current,
-            _ => false,
-        }
-    }
+/// Returns whether a member is known to have restarted since it opened a stream.
+fn has_restarted(boot_at_open: Option<u64>, current_boot: Option<u64>) -> bool {
+    matches!((boot_at_open, current_boot), (Some(at_open), Some(current)) if at_open != current)
 }
 
 #[async_trait]
@@ -199,7 +194,7 @@ impl Reconnect for IncomingStream {
     async fn next_connection(&mut self, is_broken: bool) -> Option<Connection> {
         // An agent that has restarted resumes nothing, and its user may want the serial port again.
         let restarted = async {
-            while !self.has_peer_restarted() {
+            while !has_restarted(self.boot, self.agent.boot_of(self.node)) {
                 sleep(RETRY_INTERVAL).await;
             }
         };

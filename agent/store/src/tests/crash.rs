@@ -13,7 +13,8 @@ use crate::DataDir;
 /// The environment variable that passes the data directory to the child process.
 const CHILD: &str = "PEERAGE_TEST_STORE_CHILD";
 
-const TEST_NAME: &str = "tests::crash::everything_acknowledged_survives_a_kill_in_the_middle_of_commits";
+const TEST_NAME: &str =
+    "tests::crash::everything_acknowledged_survives_a_kill_in_the_middle_of_commits";
 
 const ROUNDS: u64 = 25;
 

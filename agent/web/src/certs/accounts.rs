@@ -13,10 +13,9 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_certs_proto::open_directories;
 use serde::Deserialize;
 
-use super::list::ALL_CERTS;
 use super::status::{render_error_paragraph, render_relative_time};
 use super::{
-    ACCOUNTS, CERTS, item_path, modify_privilege, render_certs_tab, render_confirmation,
+    ACCOUNTS, ALL_CERTS, CERTS, item_path, modify_privilege, render_certs_tab, render_confirmation,
     render_form_page, split_values,
 };
 use crate::icons::Icon;

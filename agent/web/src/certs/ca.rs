@@ -8,9 +8,8 @@ use peerage_api::certs::{Ca, GetCa, InitCa, RotateCa};
 use peerage_api::{ApiError, ErrorCode};
 use serde::Deserialize;
 
-use super::list::ALL_CERTS;
 use super::status::render_relative_time;
-use super::{CA, modify_privilege, render_certs_tab, render_confirmation, split_values};
+use super::{ALL_CERTS, CA, modify_privilege, render_certs_tab, render_confirmation, split_values};
 use crate::page::{render_checkbox, render_field, try_page};
 use crate::view::View;
 

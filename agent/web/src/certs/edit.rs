@@ -9,9 +9,10 @@ use peerage_api::certs::{
 };
 use peerage_certs_proto::CERTS as ROOT;
 
-use super::list::ALL_CERTS;
 use super::status::render_error_paragraph;
-use super::{ACCOUNTS, CA, CERTS, CertEditQuery, PLUGINS, item_path, modify_privilege, section_of};
+use super::{
+    ACCOUNTS, ALL_CERTS, CA, CERTS, CertEditQuery, PLUGINS, item_path, modify_privilege, section_of,
+};
 use crate::menu::Page;
 use crate::view::View;
 use crate::widgets::form::{Button, Draft, FormErrors, FormPage, FormStep, render_changes};

@@ -14,16 +14,15 @@ use super::status::{
     describe_use, format_cert_names, issuer_label, render_error_paragraph, render_relative_time,
     render_state_badge, state_class_and_label, string_field,
 };
-use super::{CA, CERTS, ca, edit, item_path, modify_privilege, render_certs_tab, section_of};
+use super::{
+    ALL_CERTS, CA, CERTS, ca, edit, item_path, modify_privilege, render_certs_tab, section_of,
+};
 use crate::page::with_inline_code;
 use crate::settings::lists::{render_add_menu, render_type_links};
 use crate::view::View;
 use crate::widgets::filter::Filter;
 use crate::widgets::table::{Column, SortKey};
 use crate::widgets::value::truncate;
-
-/// The name that stands for all certificates in a privilege, with accounts, plugins and the CA.
-pub(super) const ALL_CERTS: &str = "";
 
 /// The keys that the filter supports.
 const KEYS: [&str; 4] = ["state", "type", "account", "plugin"];

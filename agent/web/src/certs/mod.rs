@@ -25,6 +25,9 @@ use super::menu::Page;
 use super::page::with_error_status;
 use super::view::View;
 
+/// The name that stands for all certificates in a privilege, with accounts, plugins and the CA.
+const ALL_CERTS: &str = "";
+
 /// The topic of the guide that explains these pages.
 const TOPIC: &str = "certificates";
 

@@ -8,11 +8,10 @@ use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_certs_proto::{DnsProvider, PLUGINS as ROOT};
 
-use super::list::ALL_CERTS;
 use super::provider::{self, find_plugin};
 use super::status::render_preflight_results;
 use super::{
-    CERTS, CertEditQuery, PLUGINS, item_path, modify_privilege, render_certs_tab,
+    ALL_CERTS, CERTS, CertEditQuery, PLUGINS, item_path, modify_privilege, render_certs_tab,
     render_confirmation, section_of,
 };
 use crate::menu::Page;

@@ -22,7 +22,7 @@ use peerage_types::id::{InviteId, NodeId};
 use peerage_types::time::Hlc;
 use serde_json::{Value, json};
 
-use super::records::edit_setting_fields;
+use super::fields::edit_setting_fields;
 use super::{Member, MembershipStamp, Roster, Unaccepted};
 
 /// The member record field that holds the acceptance.

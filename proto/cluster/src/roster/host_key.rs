@@ -6,7 +6,7 @@ use data_encoding::BASE64;
 use peerage_crdt::{Document, Edit};
 use peerage_types::id::NodeId;
 
-use super::records::edit_setting_fields;
+use super::fields::edit_setting_fields;
 
 /// The member record field that holds the key.
 const FIELD: &str = "ssh";

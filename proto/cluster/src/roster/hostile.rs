@@ -6,7 +6,7 @@ use peerage_crdt::{Actor, AuditScope, Edit, FIELDS_MAX, Replica, SignedChange};
 use peerage_types::time::Now;
 use serde_json::json;
 
-use super::records::edit_setting_fields;
+use super::fields::edit_setting_fields;
 use super::tests::{
     merge_change, node_id, replica, replica_with_members, write_as_node, write_edit,
 };

@@ -8,7 +8,7 @@ use peerage_types::identity::SIGNATURE_LEN;
 use serde_json::json;
 
 use super::Roster;
-use super::records::edit_setting_fields;
+use super::fields::edit_setting_fields;
 use crate::invitation::{Invitation, Terms};
 
 /// Field names in an invitation's record.

@@ -9,10 +9,9 @@ use peerage_types::id::{InviteId, NodeId};
 use peerage_types::sealing::SealingId;
 use peerage_types::time::Hlc;
 
-use super::HostKey;
-use super::Roster;
+use super::fields::edit_setting_fields;
 use super::name::truncate_for_error;
-use super::records::edit_setting_fields;
+use super::{HostKey, Roster};
 
 /// Maximum number of observed addresses kept per member, besides its advertised ones.
 pub const SEEN_MAX: usize = 2;

@@ -12,6 +12,7 @@
 mod acceptance;
 mod decode;
 mod events;
+mod fields;
 mod host_key;
 #[cfg(test)]
 mod hostile;
@@ -31,9 +32,7 @@ use std::sync::Arc;
 
 use peerage_crdt::{Document, Path, Replica};
 use peerage_types::id::{InviteId, NodeId};
-
-use self::name::truncate_for_error;
-use self::records::{invite_id_from_path, member_id_from_path};
+pub use peerage_types::links::ADDRESSES_MAX;
 
 pub use self::events::RosterEvent;
 pub use self::host_key::HostKey;
@@ -45,14 +44,15 @@ pub use self::member::{
 pub use self::membership_proof::{
     admission_chain, admissions_by, departure_proof, filter_departure_proof, is_admission,
 };
+use self::name::truncate_for_error;
 pub use self::name::{
     DATACENTER_NAME_CHARS_MAX, NODE_NAME_BYTES_MAX, NameError, NodeName, datacenter_name,
     is_same_name,
 };
 pub use self::records::{datacenter_path, invite_path, member_path};
+use self::records::{invite_id_from_path, member_id_from_path};
 pub use self::removal::{ALONE_MAX, is_refutation, refutation_of};
 pub use self::unadmitted::unadmitted_signers;
-pub use peerage_types::links::ADDRESSES_MAX;
 
 /// Minimum number of hex digits that select a member by its ID.
 const ID_PREFIX_MIN: usize = 4;

@@ -2,11 +2,12 @@
 
 use std::net::SocketAddr;
 
-use peerage_crdt::{Edit, Field, Path};
+use peerage_crdt::{Edit, Path};
 use peerage_types::address::Address;
 use peerage_types::id::{InviteId, NodeId};
-use serde_json::{Value, json};
+use serde_json::json;
 
+use super::fields::{edit_setting_fields, parse_field};
 use super::member::SEEN_MAX;
 use super::{Member, NodeName, Roster};
 
@@ -101,15 +102,6 @@ impl Roster {
     pub fn addresses_edit(addresses: &[Address]) -> Edit {
         edit_setting_fields([("addresses", json!(addresses))])
     }
-}
-
-pub(super) fn edit_setting_fields<const N: usize>(fields: [(&'static str, Value); N]) -> Edit {
-    let set = fields.into_iter().map(|(name, value)| (parse_field(name), value)).collect();
-    Edit { set, ..Edit::default() }
-}
-
-pub(super) fn parse_field(name: &'static str) -> Field {
-    name.parse().expect("the roster's own field names are well-formed")
 }
 
 /// Returns the node whose record is at `path`. Only the canonical spelling of the ID is accepted.

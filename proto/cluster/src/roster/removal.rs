@@ -35,8 +35,9 @@ use peerage_crdt::{Document, Edit, Replica, SignedChange};
 use peerage_types::id::NodeId;
 use serde_json::json;
 
+use super::fields::edit_setting_fields;
 use super::precedence::{admission_of, changes_setting};
-use super::records::{edit_setting_fields, member_id_from_path};
+use super::records::member_id_from_path;
 use super::{Member, MembershipStamp, MembershipState, Removal, Roster, member_path};
 
 /// Number of nodes that one member can remove on its own, even if they refute.

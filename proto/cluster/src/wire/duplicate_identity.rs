@@ -10,7 +10,15 @@ use peerage_types::identity::{Domain, Keypair, SIGNATURE_LEN};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
 
-use super::BootId;
+/// Identifies one run of an agent. If two agents with the same key run at once, the later one must
+/// stop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct BootId {
+    /// The boot counter.
+    pub boot: u64,
+    /// A random tie-breaker between equal boot counters.
+    pub instance: u64,
+}
 
 /// Maximum size of an encoded [`DuplicateIdentityProof`], in bytes.
 const BYTES_MAX: usize = 256;

@@ -10,6 +10,7 @@ use peerage_types::id::DataCenterId;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+use super::duplicate_identity::BootId;
 use super::{DuplicateIdentityProof, RefusalCode, check_len};
 use crate::roster::ADDRESSES_MAX;
 
@@ -108,16 +109,6 @@ pub struct Hello {
     /// The sender's agent version, for display. At most [`VERSION_BYTES_MAX`].
     #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-}
-
-/// Identifies one run of an agent. If two agents with the same key run at once, the later one must
-/// stop.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct BootId {
-    /// The boot counter.
-    pub boot: u64,
-    /// A random tie-breaker between equal boot counters.
-    pub instance: u64,
 }
 
 impl Hello {

@@ -6,4 +6,3 @@ mod durability;
 mod load;
 mod merge;
 mod notification;
-pub(crate) mod outputs;

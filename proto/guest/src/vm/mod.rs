@@ -40,6 +40,7 @@ pub use details::{
 };
 pub use difference::{Difference, printable};
 pub use error::{VmError, VmErrorKind};
+pub use hardware::{Firmware, OsType};
 pub use migration::{
     CheckKind, CheckResult, DataChannel, Departure, HandoverInput, MigrationCheck, MigrationChecks,
     MigrationId, MigrationInput, MigrationPhase, MigrationState, Resolution,
@@ -47,9 +48,7 @@ pub use migration::{
 pub use names::{
     BackupName, ImageName, ImageRef, NameError, SnapshotName, VmId, VmName, is_domain_name,
 };
-pub use options::{
-    CloneOptions, CloudInitOptions, CloudInitSetting, Firmware, OsType, VmChanges, VmOptions,
-};
+pub use options::{CloneOptions, CloudInitOptions, CloudInitSetting, VmChanges, VmOptions};
 pub use protocol::{ExpectedImage, FRAME_BYTES_MAX, VmContext, VmEvent, VmOutcome, VmRequest};
 pub use size::{ByteSize, ParseSizeError};
 pub use startup::{ParseStartupError, Startup};

@@ -12,7 +12,7 @@ use super::container::{ContainerOptions, HostMount};
 use super::hardware::devices::{
     CdChange, CdOptions, DiskChange, DiskGrowth, DiskMove, DiskOptions, NicChange, NicOptions,
 };
-use super::hardware::{HardwareSettings, Smbios};
+use super::hardware::{Firmware, HardwareSettings, OsType, Smbios};
 use super::names::{ImageRef, VmName};
 use super::passthrough::{DeviceName, DeviceOptions};
 use super::size::ByteSize;
@@ -87,39 +87,6 @@ impl VmOptions {
         let further = self.cds.iter().filter_map(|cd| cd.iso.as_ref());
         self.iso.iter().chain(&self.drivers).chain(further)
     }
-}
-
-/// The operating system of a VM.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum OsType {
-    /// Linux, or any other system with VirtIO drivers.
-    #[default]
-    Linux,
-    /// Windows: a TPM, and devices for which its installer has drivers.
-    Windows,
-}
-
-impl OsType {
-    /// Returns the size of a new disk for which none is given.
-    pub fn default_disk_size(self) -> ByteSize {
-        match self {
-            Self::Linux => ByteSize::gib(32),
-            Self::Windows => ByteSize::gib(64),
-        }
-    }
-}
-
-/// The firmware of a VM.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum Firmware {
-    /// SeaBIOS.
-    Bios,
-    /// OVMF.
-    Uefi,
-    /// OVMF with Secure Boot and Microsoft's keys.
-    UefiSecure,
 }
 
 /// What cloud-init sets up.

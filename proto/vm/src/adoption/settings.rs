@@ -12,9 +12,8 @@ use roxmltree::Node;
 
 use crate::Result;
 use crate::hardware::disk::Drive;
-use crate::hardware::pci_xml::parse_pci_address;
 use crate::spec::VmSpec;
-use crate::xml::{parse, parse_at, select, value};
+use crate::xml::{parse, parse_at, parse_pci_address, select, value};
 
 /// Where an element has the value that distinguishes it from its siblings.
 const KINDS: &[(&str, &str)] = &[

@@ -5,13 +5,12 @@ use peerage_guest::vm::hardware::{CacheMode, PciLocation, ScsiController};
 use peerage_guest::vm::{ImageFormat, OsType};
 use roxmltree::Node;
 
-use super::pci_xml::parse_pci_address;
 use crate::models::{DiskBus, DriveAddress, EMULATED_SCSI};
 use crate::rbd;
 use crate::render::{CD_ALIAS_PREFIX, medium_xml};
 use crate::settings::DiskSettings;
 use crate::spec::{Chain, Disk, DrivePort, FileRef, PciAddress, VmSpec};
-use crate::xml::{find, parse_at, text, value};
+use crate::xml::{find, parse_at, parse_pci_address, text, value};
 
 /// The state of a block copy, in which QEMU mirrors a disk to another volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,12 +7,11 @@ use peerage_guest::vm::{NicOptions, OsType};
 use peerage_inventory::mac as normalize_mac;
 use roxmltree::Node;
 
-use super::pci_xml::parse_pci_address;
 use crate::models::NicModel;
 use crate::paths::is_plain_path;
 use crate::render::VLAN_MARK;
 use crate::spec::{Nic, PciAddress};
-use crate::xml::{parse_at, text, value};
+use crate::xml::{parse_at, parse_pci_address, text, value};
 use crate::{Result, fail_at};
 
 impl Nic {

@@ -6,15 +6,10 @@ use peerage_guest::vm::hardware::{
 use roxmltree::Node;
 
 use crate::render::SEED_ALIAS;
-use crate::spec::PciAddress;
-use crate::xml::{hex, parse_at, select, value};
+use crate::xml::{parse_at, parse_pci_address, select, value};
 
 /// The slot of q35's own SATA controller, which cannot move.
 pub(super) const Q35_CHIPSET_SLOT: u8 = 0x1f;
-
-pub(crate) fn parse_pci_address(node: Node<'_, '_>) -> Option<PciAddress> {
-    Some([hex(node, "address@bus")?, hex(node, "address@slot")?, hex(node, "address@function")?])
-}
 
 /// Reads the controllers of bus 1, 2 and so on, up to the first that a spec cannot express.
 pub(super) fn parse_controllers(root: Node<'_, '_>) -> PciControllers {

@@ -9,9 +9,8 @@ use roxmltree::Node;
 
 use super::inventory::Peripheral;
 use crate::Result;
-use crate::hardware::pci_xml::parse_pci_address;
 use crate::spec::PciAddress;
-use crate::xml::{hex, parse, parse_at, select, text, value};
+use crate::xml::{hex, parse, parse_at, parse_pci_address, select, text, value};
 
 /// The start of the alias of a `<hostdev>`. The name follows, and then `_` and a function's number.
 pub(crate) const ALIAS_PREFIX: &str = "ua-device-";

@@ -10,8 +10,6 @@ pub(crate) mod checksum;
 
 use peerage_inventory::Kind;
 
-use super::details::ImageFormat;
-
 /// A cloud image that a vendor publishes.
 #[derive(Debug, PartialEq, Eq)]
 pub struct CatalogEntry {
@@ -162,11 +160,6 @@ impl CatalogEntry {
     /// [`find_build`](Self::find_build).
     pub fn is_rootfs(&self) -> bool {
         self.name.ends_with(CONTAINER_SUFFIX)
-    }
-
-    /// Returns the format in which the image is stored.
-    pub fn format(&self) -> ImageFormat {
-        if self.is_rootfs() { ImageFormat::Rootfs } else { ImageFormat::Qcow2 }
     }
 
     /// Returns the entry that a guest of this kind uses when this one is named. The name of a VM's

@@ -1,12 +1,11 @@
 //! Converts the value of a hardware field from and to the text that users enter.
 
 use crate::vm::hardware::{
-    Bus, CacheMode, CardModel, ClockBase, CpuFlags, DisplayModel, FirmwareSize, GenerationId,
-    HyperV, PciAddresses, PciControllers, PciLocation, ScsiController, Smbios, SoundModel,
-    TpmModel, ValueError, WatchdogAction,
+    Bus, CacheMode, CardModel, ClockBase, CpuFlags, DisplayModel, Firmware, FirmwareSize,
+    GenerationId, HyperV, OsType, PciAddresses, PciControllers, PciLocation, ScsiController,
+    Smbios, SoundModel, TpmModel, ValueError, WatchdogAction,
 };
 use crate::vm::import::pve_config::parse_flag;
-use crate::vm::options::{Firmware, OsType};
 use crate::vm::size::ByteSize;
 
 pub(super) trait FieldValue: Sized {

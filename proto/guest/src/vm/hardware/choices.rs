@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::text::text_from_json;
-use crate::vm::options::{Firmware, OsType};
+use crate::vm::size::ByteSize;
 
 /// The bus of a disk or a CD drive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -150,6 +150,39 @@ pub enum WatchdogAction {
     Shutdown,
     /// The VM is paused.
     Pause,
+}
+
+/// The operating system of a VM.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum OsType {
+    /// Linux, or any other system with VirtIO drivers.
+    #[default]
+    Linux,
+    /// Windows: a TPM, and devices for which its installer has drivers.
+    Windows,
+}
+
+impl OsType {
+    /// Returns the size of a new disk for which none is given.
+    pub fn default_disk_size(self) -> ByteSize {
+        match self {
+            Self::Linux => ByteSize::gib(32),
+            Self::Windows => ByteSize::gib(64),
+        }
+    }
+}
+
+/// The firmware of a VM.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Firmware {
+    /// SeaBIOS.
+    Bios,
+    /// OVMF.
+    Uefi,
+    /// OVMF with Secure Boot and Microsoft's keys.
+    UefiSecure,
 }
 
 text_from_json!(Bus, CacheMode, CardModel, ScsiController);

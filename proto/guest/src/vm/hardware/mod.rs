@@ -17,8 +17,8 @@ mod tests;
 mod text;
 
 pub use choices::{
-    Bus, CacheMode, CardModel, ClockBase, DisplayModel, FirmwareSize, ScsiController, SoundModel,
-    TpmModel, WatchdogAction,
+    Bus, CacheMode, CardModel, ClockBase, DisplayModel, Firmware, FirmwareSize, OsType,
+    ScsiController, SoundModel, TpmModel, WatchdogAction,
 };
 pub use cpu_flags::CpuFlags;
 pub use error::ValueError;

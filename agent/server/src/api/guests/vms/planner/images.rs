@@ -11,7 +11,7 @@ use peerage_api::guests::images::catalog::CatalogEntry;
 use peerage_api::guests::images::{ImageRef, StorageId, catalog};
 use peerage_api::guests::vms::{Capabilities, VmDetails, VmOptions};
 use peerage_api::{ApiResult, ErrorCode};
-use peerage_guest::vm::{ByteSize, ExpectedImage, VmRequest};
+use peerage_guest::vm::{ByteSize, ExpectedImage, ImageFormat, VmRequest};
 use peerage_jobs::JobContext;
 use peerage_vms::images::catalog_mirror;
 use peerage_vms::sentences::describe_wrong_image;
@@ -187,7 +187,7 @@ impl Planner<'_> {
         self.notes.push(format!("{node} first downloads {url} as {image}"));
         self.context.expected_images.push(ExpectedImage {
             image: image.clone(),
-            format: entry.format(),
+            format: if entry.is_rootfs() { ImageFormat::Rootfs } else { ImageFormat::Qcow2 },
             size: ByteSize(0),
             virtual_size: ByteSize(0),
         });
