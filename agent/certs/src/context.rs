@@ -144,16 +144,19 @@ impl CertContext {
         &self,
         decide: impl FnOnce(&Replica, &Fleet) -> Option<Edits> + Send + 'static,
     ) -> Result<bool, CertError> {
+        struct NothingToWrite;
+
         let fleet = self.fleet();
-        let decide = move |replica: &Replica, views: &Views| {
+        let transaction = move |replica: &Replica, views: &Views| {
             let fleet =
                 Fleet { catalog: views.certs.clone(), roster: views.roster.clone(), ..fleet };
-            decide(replica, &fleet).map(|edits| ((), edits)).ok_or(())
+            decide(replica, &fleet).map(|edits| ((), edits)).ok_or(NothingToWrite)
         };
         let wants_receipts = false;
-        match self.membership.replica.transact(Actor::agent(), wants_receipts, decide).await {
+        match self.membership.replica.transact(Actor::agent(), wants_receipts, transaction).await {
+            Ok(_) => Ok(true),
+            Err(TransactionError::Decided(NothingToWrite)) => Ok(false),
             Err(TransactionError::Failed(error)) => Err(error.into()),
-            written => Ok(written.is_ok()),
         }
     }
 
@@ -165,7 +168,12 @@ impl CertContext {
         decide: impl FnOnce(&CertCase) -> Option<Vec<Entry>> + Send + 'static,
     ) -> Result<bool, CertError> {
         let slot = slot.clone();
-        self.commit_edits(move |_, fleet| Some(vec![slot.edit(decide(&fleet.case(&slot)?)?)])).await
+        self.commit_edits(move |_, fleet| {
+            let case = fleet.case(&slot)?;
+            let entries = decide(&case)?;
+            Some(vec![slot.edit(entries)])
+        })
+        .await
     }
 
     /// Writes entries to a certificate's record.

@@ -83,6 +83,7 @@ impl Side<'_> {
     /// First takes the steps that need no input, and then applies `input`. If `input` is applied,
     /// an error of the first part is ignored, because `input` may get the migration past it.
     fn recover_and_apply(&mut self, input: HandoverInput) -> Result<()> {
+        // The owner record is written before the journal, so a crash can leave the journal behind.
         if self.phase() == Some(MigrationPhase::Sending) && self.is_committed_on_storage()? {
             self.store(Some(MigrationPhase::Released))?;
         }
@@ -109,6 +110,7 @@ impl Side<'_> {
                 }
                 Resolution::Keep => {
                     self.check_may_keep(phase)?;
+                    // In these phases the handover is in doubt, so the other side may have the VM.
                     if matches!(phase, MigrationPhase::Ready | MigrationPhase::Released) {
                         self.take_lease()?;
                         self.block_other_side()?;

@@ -81,6 +81,8 @@ impl AckCheck {
             self.is_acked = false;
         }
 
+        // Data that was queued after the last ACK may not have been sent yet, so it gets the whole
+        // timeout.
         let idle_steps_needed = if self.is_acked { 1 } else { STEPS };
         match self.unacked_since {
             Some(since) if now.saturating_sub(since) >= timeout - step => AckOutcome::Silent,

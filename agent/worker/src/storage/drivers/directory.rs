@@ -124,8 +124,8 @@ impl StorageDriver for DirectoryDriver<'_> {
     }
 
     fn is_in_use(&self) -> Result<bool> {
-        // On NFS 3 with Linux 6.1, a query misses the locks of other hosts. So this tries to take
-        // a lock, and only queries if the file cannot be opened for writing, as on a read-only share.
+        // `AtRestart` means NFS 3. There, with Linux 6.1, a query misses the locks of other hosts. So
+        // this tries to take a lock, and only queries if the file cannot be opened for writing.
         if self.lock_recovery()? == LockRecovery::AtRestart
             && let Ok(file) = files::open(self.file, OFlags::RDWR)
         {
@@ -189,7 +189,8 @@ impl StorageDriver for DirectoryDriver<'_> {
         let bytes = match optional(files::read_record(&self.spec_file(vm))) {
             Ok(Some(bytes)) => bytes,
             Ok(None) => return Ok(None),
-            // The storage is available, so the copy is not a regular file. No node has written it.
+            // A read is refused if the storage is unavailable, or the copy is not a regular file.
+            // `exists` fails only in the first case. In the second, no node has written the copy.
             Err(error) if error.kind == VmErrorKind::Refused && self.exists().is_ok() => {
                 warn!(%vm, %error, "ignoring the copy of the spec");
                 return Ok(None);
