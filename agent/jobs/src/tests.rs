@@ -1,6 +1,8 @@
 //! Jobs on a real task log. Opening its directory again stands for a restart.
 
+use std::fs::{self, File};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_access_proto::{AuthMethod, Caller, Privilege, User};
@@ -12,6 +14,7 @@ use peerage_node::tasks::{Retention, TaskLog};
 use peerage_types::id::{NodeId, SessionId, TokenId, UserId};
 use peerage_types::identity::Keypair;
 use tempfile::tempdir;
+use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::{CancelError, Completion, JobSpec, Jobs};
 
@@ -99,4 +102,24 @@ fn owner_is_any_session_of_the_user_but_no_other_token() {
     let rules = spec().owned_by(&user(1, token(1))).rules;
     let callers = [user(1, token(1)), user(1, session()), user(1, token(2)), user(2, session())];
     assert_eq!(callers.map(|caller| rules.is_owner(&caller)), [true, true, false, false]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn steps_are_logged_with_their_task_and_relayed_output_is_not() {
+    let folder = tempdir().unwrap();
+    let path = folder.path().join("log");
+    let writer = Arc::new(File::create(&path).unwrap());
+    let _subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(writer).set_default();
+    let (jobs, _) = open(folder.path()).await;
+    let job = jobs.begin(spec());
+    let id = job.id().to_owned();
+    job.report("a step");
+    job.print("a secret");
+    job.end(TaskStatus::Ok, "done");
+
+    let log = fs::read_to_string(path).unwrap();
+    let context = format!("task={id} action=guest.stop target=web");
+    assert_eq!(log.lines().filter(|line| line.contains(&context)).count(), 3, "{log}");
+    assert!(log.contains("a step") && !log.contains("a secret"), "{log}");
+    assert!(wait_for_end(&jobs, &id).await.output.contains("a secret"));
 }

@@ -83,7 +83,7 @@ impl Side<'_> {
     /// First takes the steps that need no input, and then applies `input`. If `input` is applied,
     /// an error of the first part is ignored, because `input` may get the migration past it.
     fn recover_and_apply(&mut self, input: HandoverInput) -> Result<()> {
-        // The owner record is written before the journal, so a crash can leave the journal behind.
+        // With failover, the commit is in the lease's record, and a crash can leave the journal behind.
         if self.phase() == Some(MigrationPhase::Sending) && self.is_committed_on_storage()? {
             self.store(Some(MigrationPhase::Released))?;
         }

@@ -46,7 +46,7 @@ pub(super) fn run_life_cycle(from: &Host, host: &Host) {
     prints(host, "cat /mnt/nas1/images/*/*.json", web["id"].as_str().unwrap());
     prints(host, "blkid -p /var/lib/peerage-vms/*.img", " LABEL=\"CIDATA\"");
     let committed = format!("transaction committed vm={}", web["id"].as_str().unwrap());
-    wait_for(host, "journalctl -t peerage -g vm=", &committed);
+    wait_for(host, "journalctl -t peerage -g task=", &committed);
 
     change(from, host);
     clone(from, host);
