@@ -106,8 +106,6 @@ fn decisions_read_neither_messages_nor_versions() {
         "agent/web/src/summary/health.rs",
         // It leaves out a hint that quotes a command.
         "agent/web/src/widgets/input.rs",
-        // The assertions of a test suite.
-        "agent/store/src/tests/suite.rs",
     ];
     assert_only_in(&allowed, &calls, "a typed error, a topic or a feature");
 }

@@ -139,7 +139,7 @@ fn logs_are_read_from_each_engine(host: &Host, other: &Host) {
             ["out", "err"]
         );
     }
-    let journal = other.cli(&["logs", "pve-1"]).assert_exit(0).stdout;
+    let journal = other.cli(&["logs", "pve-1", "--tail", "1000"]).assert_exit(0).stdout;
     assert!(journal.contains("Started peerage"), "{journal}");
 }
 
