@@ -42,7 +42,7 @@ impl Backup {
         let ClusterRestorePlan { mut edits, left_out } =
             self.plan(replica.node_id(), name, stamp, self.reseal_secrets(replica));
         let mut import = Import { left_out, ..Import::default() };
-        // The documents that are copied with their original changes, instead of written anew.
+        // The documents that are copied with their original changes, instead of written again.
         let mut to_copy = Vec::new();
         if self.restores_conflicts() {
             to_copy.extend(self.replica.conflicts().map(|(path, _)| path.clone()));

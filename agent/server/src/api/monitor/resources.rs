@@ -53,7 +53,7 @@ impl Serve<ListUsage> for Agent {
         if is_live && let Ok(_permit) = self.live_permits.try_acquire() {
             let mut answers = self.fan_out(caller, members.clone(), LIVE, |_| request.clone());
             while let Some((member, rows)) = answers.next().await {
-                // A node that gets this request forwarded answers with its own row only.
+                // A node that gets this request forwarded returns only its own row.
                 if let Ok(mut rows) = rows
                     && let Some(row) = rows.pop()
                 {
