@@ -80,7 +80,6 @@ pub enum NodeCommand {
     /// List a node's alerts about its disks, file systems, storages, memory and CPU
     Alerts(AlertsArgs),
     /// Acknowledge an alert until it gets worse, or dismiss one whose subject is gone
-    #[command(alias = "acknowledge")]
     Ack(AckArgs),
     /// Add or remove tags of nodes
     Tag {

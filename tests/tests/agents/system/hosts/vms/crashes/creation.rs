@@ -75,7 +75,9 @@ fn assert_whole_or_gone(host: &Host) -> bool {
     let details = hardware(host, "a");
     let [disk] = &details["disks"].as_array().unwrap()[..] else { panic!("{details}") };
     assert_eq!(details["warnings"].as_array().unwrap().len(), 1, "{details}");
-    assert_eq!(disk["path"], run(host, "find /mnt/nas1/images -type f ! -name '*.json'"));
+    // The next write of a record reuses its temporary file, and the removal of the VM deletes it.
+    let volumes = run(host, "find /mnt/nas1/images -type f ! -name '*.json' ! -name '*.json.new'");
+    assert_eq!(disk["path"], volumes);
     run(host, &format!("qemu-img check {}", disk["path"]));
     true
 }

@@ -98,7 +98,7 @@ fn prepare(host: &Host) {
         peerage guest create pve-1/idle --disk nas1:8M --memory 64M --net backend --net br7
         peerage guest tag pve-1/idle pve-2/busy --add prod; peerage user add ada
         peerage guest backup-job add nightly --storage san --target tag:prod --schedule 2-29
-        echo '{"storage/nas1": {"disable": true}}' >/srv/off.json
+        echo '{"storage/nas1": {"type": "dir", "path": "/mnt/nas1", "disable": true}}' >/srv/off.json
         mkdir /srv/pve; printf 'dir: nas1\n\tpath /mnt/b\n\tcontent images\n' >/srv/pve/storage.cfg"#,
     );
     let busy = host.cli(&["guest", "hardware", "pve-2/busy", "--json"]).json();
