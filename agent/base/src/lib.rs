@@ -10,6 +10,7 @@ pub mod http;
 pub mod log_throttle;
 pub mod process;
 pub mod resolver;
+pub mod restic;
 pub mod route;
 pub mod ssh_banner;
 pub mod task;

@@ -2,4 +2,6 @@
 //! the cluster's own.
 
 pub mod jobs;
+pub mod kit;
+pub mod lineage;
 pub mod schedule;
