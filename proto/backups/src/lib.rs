@@ -4,4 +4,5 @@
 pub mod jobs;
 pub mod kit;
 pub mod lineage;
+pub mod pin;
 pub mod schedule;

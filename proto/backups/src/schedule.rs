@@ -7,10 +7,9 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use data_encoding::HEXLOWER;
 use peerage_cluster::roster::Roster;
 use peerage_cluster::secrets::Sealer;
-use peerage_crdt::{Edit, Path, Replica};
+use peerage_crdt::{Edit, Field, Path, Replica};
 use peerage_settings::{
     TYPE, applies_to_node, deserialize_document, effective_fields, system_record,
 };
@@ -21,7 +20,8 @@ use peerage_types::time::{TimeJump, age_without_jump_ms};
 use rand::CryptoRng;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
+
+use crate::pin::{self, PinForm};
 
 const SCHEDULE_PATH: &str = "@backup/schedule";
 const LAST_PATH: &str = "@backup/last";
@@ -42,13 +42,15 @@ const RFC3339_SECONDS_BYTES: usize = 19;
 const FILE_TIME_BYTES: usize = 17;
 
 /// The fields of a storage that have no influence on where a backup is written.
-pub const UNPINNED_FIELDS: [&str; 8] = [
+pub const UNPINNED_FIELDS: [&str; 10] = [
     "bwlimit",
     "comment",
     "content",
     "disable",
+    "keyring",
     "libvirt",
     "max-protected-backups",
+    "nodes",
     "password",
     "prune-backups",
 ];
@@ -58,7 +60,7 @@ pub const UNPINNED_FIELDS: [&str; 8] = [
 pub struct BackupSchedule {
     /// The name of the storage.
     pub storage: String,
-    /// The digest of the storage's location when the schedule was set.
+    /// The [pin](crate::pin) of the storage.
     pub location: String,
     /// The interval, in seconds.
     pub every_s: u64,
@@ -97,6 +99,7 @@ pub struct BackupStorage {
     pub fields: BTreeMap<String, Value>,
     /// The digest of its location.
     pub location: String,
+    stored_fields: BTreeMap<Field, Value>,
 }
 
 impl BackupSchedule {
@@ -120,11 +123,14 @@ impl BackupSchedule {
         mut sealer: Sealer<'_>,
         rng: &mut impl CryptoRng,
     ) -> Vec<(Path, Edit)> {
-        let (path, mut edit) =
-            system_record::set(system_record::path(SCHEDULE_PATH), SCHEDULE, self);
+        let (path, mut edit) = self.edit_without_passphrase();
         let field = system_record::field(PASSPHRASE);
         edit.set.insert(field.clone(), sealer.seal(&path, &field, &json!(passphrase), rng));
         sealer.into_new_epoch().into_iter().chain([(path, edit)]).collect()
+    }
+
+    pub(crate) fn edit_without_passphrase(&self) -> (Path, Edit) {
+        system_record::set(system_record::path(SCHEDULE_PATH), SCHEDULE, self)
     }
 
     /// Returns the edit that removes the schedule.
@@ -168,7 +174,7 @@ impl BackupSchedule {
         roster: &Roster,
     ) -> Result<BackupStorage, StorageError> {
         let storage = BackupStorage::find(&self.storage, replica, roster)?;
-        if storage.location != self.location {
+        if !storage.matches(&self.location) {
             return Err(StorageError::Changed { id: self.storage.clone() });
         }
         Ok(storage)
@@ -237,14 +243,14 @@ impl BackupStorage {
         if !roster.current().any(|member| applies_to_node(&fields, roster, &member.id)) {
             return Err(StorageError::NoMember { path });
         }
-        let mut hasher = Sha256::new();
-        // Stored fields only: the defaults may differ between versions.
-        for (field, value, _) in document.fields() {
-            if !UNPINNED_FIELDS.contains(&field.as_str()) {
-                hasher.update(json!([field.as_str(), value]).to_string());
-            }
-        }
-        Ok(Self { path, fields, location: HEXLOWER.encode(&hasher.finalize()) })
+        let stored_fields = pin::stored_fields(document);
+        let location = pin::digest(&stored_fields, PinForm::Current);
+        Ok(Self { path, fields, location, stored_fields })
+    }
+
+    /// Returns whether a [pin](crate::pin) accepts the storage as it is.
+    pub fn matches(&self, pinned: &str) -> bool {
+        pin::accepts(pinned, &self.stored_fields)
     }
 
     /// Returns the storage as the helper takes it, or `None` if a secret cannot be decrypted.

@@ -15,15 +15,18 @@ const BASE_ADVERTISEMENT: &str =
 pub enum Feature {
     /// Encrypts and decrypts the secrets beside the disks of VMs.
     RecordKeys,
+    /// Accepts pins of backup storages that leave the nodes out.
+    StoragePins,
 }
 
 impl Feature {
-    const ALL: &[Self] = &[Self::RecordKeys];
+    const ALL: &[Self] = &[Self::RecordKeys, Self::StoragePins];
 
     /// Returns the name, which is part of the wire format and of the API.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::RecordKeys => "keys",
+            Self::StoragePins => "pins",
         }
     }
 }

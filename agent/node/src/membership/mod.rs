@@ -45,6 +45,7 @@ pub use members::Members;
 use node_meta::NodeMetaHandle;
 use notices::MEMBER_NOTICE_KINDS;
 pub use notices::{name_clash, pending_removal_notice};
+use peerage_backups::pin::PinForm;
 use peerage_cluster::roster::Roster;
 use peerage_cluster::wire::Hello;
 use peerage_inventory::Labels;
@@ -117,6 +118,19 @@ impl Membership {
         let metadata = self.vitals.all().borrow().clone();
         let features = metadata.get(node).and_then(|entry| entry.vitals.features.as_ref());
         features.is_some_and(|features| !features.has(feature))
+    }
+
+    /// Returns the form in which the pins of backup storages are saved. A member whose features are
+    /// unknown may be of version 0.4.
+    pub fn pin_form(&self) -> PinForm {
+        let metadata = self.vitals.all().borrow().clone();
+        for node in self.roster().others(self.me) {
+            let features = metadata.get(&node).and_then(|entry| entry.vitals.features.as_ref());
+            if !features.is_some_and(|features| features.has(Feature::StoragePins)) {
+                return PinForm::Legacy;
+            }
+        }
+        PinForm::Current
     }
 
     /// Stops all tasks, optionally after flushing writes and sending a leave message.

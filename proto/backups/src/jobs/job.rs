@@ -35,8 +35,7 @@ pub struct BackupJob {
     pub exclude: String,
     /// The ID of its storage.
     pub storage: String,
-    /// The digest of the storage's location when the job was last written, so that a user who may
-    /// edit storages cannot redirect it.
+    /// The [pin](crate::pin) of the storage.
     pub location: String,
     /// Which of its backups are kept.
     pub retention: Retention,
@@ -89,6 +88,16 @@ impl BackupJob {
         system_record::remove(job_path(id))
     }
 
+    /// Returns the IDs of the storages that it writes to.
+    pub fn storages(&self) -> Vec<&str> {
+        vec![&self.storage]
+    }
+
+    /// Returns each of its [storages](Self::storages) with its pin.
+    pub fn pins_mut(&mut self) -> Vec<(&str, &mut String)> {
+        vec![(&self.storage, &mut self.location)]
+    }
+
     /// Returns a digest that changes whenever a user saves the job, and so accepts the VMs that it
     /// selects. A job of version 0.3 has no revision, so its filters count, which a rename changes too.
     pub fn selection_digest(&self) -> String {
@@ -102,7 +111,7 @@ impl BackupJob {
     /// Returns why the job cannot use its storage, if the settings are the reason.
     pub fn storage_problem(&self, id: &str, replica: &Replica, roster: &Roster) -> Option<String> {
         match BackupStorage::find(&self.storage, replica, roster) {
-            Ok(storage) if storage.location == self.location => None,
+            Ok(storage) if storage.matches(&self.location) => None,
             Ok(_) => Some(format!(
                 "storage/{} was changed after the job was saved: \
                  `peerage guest backup-job set {id}` accepts the change",

@@ -112,10 +112,10 @@ fn backups_are_pruned_restorable_and_cannot_be_redirected() {
         fresh.run_cli(&["settings", "get", "app/db", "--reveal", "--json"]).assert_exit(0);
     assert!(revealed.stdout.contains("hunter2"), "{}", revealed.stdout);
 
-    // Whoever may edit storages can stop the backups, but not move them.
+    // The schedule follows an administrator's change of its storage.
     first.set_fields("storage/vault", json!({"content-dirs": {"backup": "elsewhere"}}));
     let problem = schedule(first, "show --json").json()["problem"].to_string();
-    assert!(problem.contains("storage/vault was changed"), "{problem}");
+    assert!(!problem.contains("was changed"), "{problem}");
     first.run_cli(&["node", "remove", "pve-2", "--force"]).assert_exit(0);
     assert!(first.run_cli(&["settings", "secrets"]).stdout.contains("@backup/schedule"));
     schedule(first, "remove").assert_exit(0);
@@ -164,8 +164,7 @@ fn schedule_follows_only_an_administrators_move_of_its_storage() {
     run("storage add vault type=dir path=/mnt/vault content=backup");
     schedule(agent, "set --storage vault --passphrase-stdin").assert_exit(0);
     run("storage set vault path=/mnt/bigger");
-    // A notice from between the two writes may remain for a moment.
-    until("the schedule follows", LATER, is_suspended, |suspended| !*suspended);
+    assert!(!is_suspended());
 
     run("role add editor settings.modify settings.audit");
     run("user add eve");

@@ -55,7 +55,7 @@ impl Serve<MakeEncryptedBackup> for Agent {
 }
 
 impl Agent {
-    pub(super) fn require_everywhere(
+    pub(in crate::api) fn require_everywhere(
         &self,
         caller: &Caller,
         privileges: &[Privilege],

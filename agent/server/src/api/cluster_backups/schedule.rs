@@ -7,6 +7,7 @@ use peerage_api::ApiResult;
 use peerage_api::cluster_backups::schedule::{
     GetBackupSchedule, RemoveBackupSchedule, ScheduledBackups, SetBackupSchedule, StoredBackup,
 };
+use peerage_backups::pin::{self, PinForm};
 use peerage_backups::schedule::{BackupSchedule, BackupStorage, LastBackup};
 use peerage_base::age;
 use peerage_cluster::roster::Roster;
@@ -48,8 +49,9 @@ impl Serve<SetBackupSchedule> for Agent {
     ) -> ApiResult<ScheduledBackups> {
         self.require_everywhere(caller, Privilege::BASE)?;
         let now_ms = self.now_ms();
+        let pin_form = require_membership(&self.node)?.pin_form();
         self.commit_locally(caller, move |replica, views, _| {
-            schedule_edits(request, replica, &views.roster, now_ms)
+            schedule_edits(request, replica, &views.roster, pin_form, now_ms)
         })
         .await?;
         let scheduled = self.scheduled_backups(caller).await?;
@@ -139,6 +141,7 @@ fn schedule_edits(
     request: SetBackupSchedule,
     replica: &Replica,
     roster: &Roster,
+    pin_form: PinForm,
     now_ms: u64,
 ) -> ApiResult<Edits> {
     let before = BackupSchedule::of(replica);
@@ -160,6 +163,7 @@ fn schedule_edits(
     }
     let storage = BackupStorage::find(&schedule.storage, replica, roster);
     schedule.location = storage.map_err(|why| bad_request(why).hint(storage_hint))?.location;
+    pin::convert(&mut schedule.location, &schedule.storage, replica, pin_form);
 
     schedule.every_s = request.every.map_or(schedule.every_s, |every| every.duration().as_secs());
     if !EVERY_S.contains(&schedule.every_s) {

@@ -25,6 +25,7 @@ use crate::api::failure::{
 };
 use crate::api::host_choice::Choice;
 use crate::api::writes::network_records::with_network_records;
+use crate::api::writes::storage_pins::with_storage_pins;
 use crate::api::writes::validation;
 use crate::api::writes::write_options::WriteOptions;
 use crate::api::{Agent, Serve};
@@ -161,6 +162,7 @@ impl Agent {
         let visibility = self.visibility_filter(&Caller::Process(root));
         let node = membership.me;
         let underlay = HostUnderlay(membership.clone());
+        let pin_form = membership.pin_form();
 
         self.commit_registration(&membership, move |replica, views| {
             let registrant = Registrant { replica, roster: &views.roster, node, routes: &routes };
@@ -176,6 +178,7 @@ impl Agent {
             if mode == Mode::DryRun {
                 return Ok((registered, Edits::new()));
             }
+            let edits = with_storage_pins(edits, replica, pin_form, &visibility);
             let mut edits = with_network_records(edits, replica, views, &underlay);
             edits.extend(registrant.record_edit(&parts));
             Ok((registered, edits))

@@ -13,6 +13,7 @@ use peerage_node::node::Node;
 use peerage_node::replica::{AcknowledgedWrite, Edits, TransactionError, Views};
 use tokio::time::Instant;
 
+use super::storage_pins::with_storage_pins;
 use crate::api::failure::{bad_request, require_membership};
 use crate::api::members::replication_lag;
 use crate::api::{Agent, VisibilityFilter};
@@ -82,11 +83,14 @@ async fn commit_boxed(
     let deadline = Instant::now() + timeout;
     let needs_receipts = wait != Wait::Local;
     let VisibilityFilter { policy, caller } = visibility.clone();
+    let pin_form = membership.pin_form();
 
     let transaction = membership.replica.transact(actor, needs_receipts, move |replica, views| {
         let policy =
             Policy { roster: views.roster.clone(), access: views.access.clone(), ..policy };
-        Ok(((), decide(replica, views, &VisibilityFilter::new(policy, caller))?))
+        let visibility = VisibilityFilter::new(policy, caller);
+        let edits = decide(replica, views, &visibility)?;
+        Ok(((), with_storage_pins(edits, replica, pin_form, &visibility)))
     });
     let ((), AcknowledgedWrite { mut written, receipts }) =
         transaction.await.map_err(|error| match error {

@@ -6,5 +6,6 @@ mod network_validation;
 pub(crate) mod quota;
 mod realm_trust;
 pub(crate) mod secrets;
+pub(crate) mod storage_pins;
 pub(crate) mod validation;
 pub(crate) mod write_options;

@@ -28,6 +28,17 @@ const DESCRIPTIVE_FIELDS: [&str; 2] = ["alias", "comment"];
 
 type Bridges = BTreeMap<String, GuestBridge>;
 
+/// What a write to its storage does to the pin of a backup job or of the schedule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PinState {
+    /// It follows the write, because the caller may manage those backups.
+    Follows,
+    /// It is valid, and stays as it is.
+    Fixed,
+    /// The stored settings keep the backups from running.
+    Broken,
+}
+
 /// Collects the effects of one change.
 #[derive(Debug)]
 pub struct Analysis {
@@ -101,8 +112,8 @@ impl Analysis {
         }
     }
 
-    /// Adds a backup job. `has_problem` says whether the stored settings keep it from running.
-    pub fn add_job(&mut self, id: &str, storage: &str, has_problem: bool) {
+    /// Adds a backup job, with one of its storages.
+    pub fn add_job(&mut self, id: &str, storage: &str, pin: PinState) {
         let path = format!("{STORAGES}{storage}");
         let changed = self.changed_fields(&path);
         if changed.is_empty() {
@@ -112,14 +123,7 @@ impl Analysis {
             !is_disabled(fields)
                 && read_storage(&path, fields).check_use(StorageUse::Backups).is_ok()
         });
-        // A job is pinned to its storage's location. Changing any other field than the unpinned ones
-        // suspends it until it is saved again.
-        let is_suspended = if self.planned.contains(&path) {
-            changed.iter().any(|name| !UNPINNED_FIELDS.contains(name))
-        } else {
-            has_problem
-        };
-        let effect = match (takes_backups, is_suspended) {
+        let effect = match (takes_backups, self.breaks_pin(&path, pin)) {
             (false, _) => Effect::JobStopped,
             (true, true) => Effect::JobUnconfirmed,
             (true, false) => return,
@@ -128,7 +132,7 @@ impl Analysis {
     }
 
     /// Adds the schedule of the configuration's backups, like [`Self::add_job`].
-    pub fn add_schedule(&mut self, storage: &str, has_problem: bool) {
+    pub fn add_schedule(&mut self, storage: &str, pin: PinState) {
         let path = format!("{STORAGES}{storage}");
         let changed = self.changed_fields(&path);
         let is_suspended = match self.after.get(&path) {
@@ -136,9 +140,9 @@ impl Analysis {
                 let content = fields.get("content").and_then(Value::as_array);
                 is_disabled(fields)
                     || !content.is_some_and(|kinds| kinds.iter().any(|kind| kind == "backup"))
-                    || changed.iter().any(|name| !UNPINNED_FIELDS.contains(name))
+                    || self.breaks_pin(&path, pin)
             }
-            Some(_) => has_problem,
+            Some(_) => self.breaks_pin(&path, pin),
             None => true,
         };
         if is_suspended && !changed.is_empty() {
@@ -152,6 +156,14 @@ impl Analysis {
             .into_iter()
             .map(|((path, effect), names)| Impact::new(path, effect, Vec::from_iter(names)))
             .collect()
+    }
+
+    fn breaks_pin(&self, path: &str, pin: PinState) -> bool {
+        if !self.planned.contains(path) {
+            return pin == PinState::Broken;
+        }
+        pin != PinState::Follows
+            && self.changed_fields(path).iter().any(|name| !UNPINNED_FIELDS.contains(name))
     }
 
     fn changed_fields(&self, path: &str) -> BTreeSet<&str> {

@@ -8,6 +8,6 @@ mod operations;
 #[cfg(test)]
 mod tests;
 
-pub use analysis::Analysis;
+pub use analysis::{Analysis, PinState};
 pub use effect::{Effect, Impact};
 pub use operations::{DocumentStates, ListImpact, ListVmUsage, SECTIONS, concerns_vms};

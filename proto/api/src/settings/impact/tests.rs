@@ -2,7 +2,7 @@ use peerage_guest::vm::{BridgeUsage, VmUsage, VolumeUsage};
 use peerage_network::Host;
 use serde_json::{Value, from_value, json};
 
-use super::{Analysis, DocumentStates, Effect, ListImpact};
+use super::{Analysis, DocumentStates, Effect, ListImpact, PinState};
 use crate::settings::Fields;
 
 /// Returns the effects of merging `change` into a document, or of removing it for `null`.
@@ -38,8 +38,8 @@ fn effects(path: &str, change: &Value) -> Vec<Effect> {
     };
     let mut analysis = Analysis::new(&current, ListImpact::of_write(path, fields).unwrap());
     analysis.add_vms(&Host { name: "pve-1".to_owned(), ..Host::default() }, &[vm]);
-    analysis.add_job("nightly", "vault", false);
-    analysis.add_schedule("config", false);
+    analysis.add_job("nightly", "vault", PinState::Fixed);
+    analysis.add_schedule("config", PinState::Fixed);
     analysis.finish().iter().map(|impact| impact.effect).collect()
 }
 
@@ -60,6 +60,7 @@ fn each_change_has_its_effect_and_no_other() {
         ("storage/vault", json!({"content": ["iso"]}), Some(Effect::JobStopped)),
         ("storage/vault", json!({"shared": true}), Some(Effect::JobUnconfirmed)),
         ("storage/vault", json!({"bwlimit": 1}), None),
+        ("storage/vault", json!({"nodes": ["pve-1"]}), None),
         ("storage/config", json!(null), Some(Effect::ScheduleSuspended)),
         ("storage/config", json!({"disable": true}), Some(Effect::ScheduleSuspended)),
         ("storage/config", json!({"content": ["iso"]}), Some(Effect::ScheduleSuspended)),

@@ -25,8 +25,6 @@ const NEVER_MS: u64 = 0;
 pub(crate) enum JobChange {
     Add(JobOptions),
     Set(JobOptions),
-    /// Accepts the storage's location. Unlike `Set`, it does not accept that VMs have dropped out.
-    AcceptStorage,
     /// Asks for a run now, outside of the schedule.
     Run,
     Remove,
@@ -70,9 +68,6 @@ pub(crate) fn check_and_apply_change(
                 Err(_) if !job.enabled => String::new(),
                 Err(error) => return Err(error.at("storage")),
             };
-        }
-        JobChange::AcceptStorage => {
-            job.location = storage_location(&job.storage, replica, roster)?;
         }
         JobChange::Run => {
             if let Some(why) = job.storage_problem(id, replica, roster) {

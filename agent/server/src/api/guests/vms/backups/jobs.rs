@@ -10,6 +10,7 @@ use peerage_api::guests::backups::{
 };
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_backups::jobs::BackupJob;
+use peerage_backups::pin;
 use peerage_crdt::Replica;
 use peerage_host::clock::rfc3339;
 
@@ -65,20 +66,24 @@ impl Serve<RemoveBackupJob> for Agent {
 
 impl Agent {
     /// Authorizes and commits a change in one transaction, and returns the job's details.
-    pub(crate) async fn write_backup_job(
+    async fn write_backup_job(
         &self,
         caller: &Caller,
         id: String,
         change: JobChange,
     ) -> ApiResult<BackupJobDetails> {
         let now_ms = self.now_ms();
+        let pin_form = require_membership(&self.node)?.pin_form();
         // The transaction returns only edits, so the job's details leave it through a channel.
         let (sender, mut receiver) = tokio::sync::oneshot::channel();
         self.commit_locally(caller, move |replica, views, visibility| {
             visibility.authorize_backup_jobs()?;
             let is_removal = matches!(change, JobChange::Remove);
-            let job =
+            let mut job =
                 check_and_apply_change(&id, change, replica, &views.roster, visibility, now_ms)?;
+            for (storage, pinned) in job.pins_mut() {
+                pin::convert(pinned, storage, replica, pin_form);
+            }
             let edit = if is_removal { BackupJob::removal_edit(&id) } else { job.edit(&id) };
             let details = visibility.job_details(id, job, replica, now_ms);
             // This fails only if the request was cancelled, and then nobody needs the details.
@@ -92,7 +97,7 @@ impl Agent {
 
 impl VisibilityFilter {
     /// Checks that the caller may see and back up every VM.
-    pub(super) fn authorize_backup_jobs(&self) -> ApiResult<()> {
+    pub(crate) fn authorize_backup_jobs(&self) -> ApiResult<()> {
         if self.is_allowed_everywhere(Privilege::GuestBackup) && self.is_allowed_everywhere(AUDIT) {
             return Ok(());
         }

@@ -4,9 +4,10 @@ use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::ApiResult;
 use peerage_api::guests::vms::vm_resource;
 use peerage_api::settings::impact::{
-    Analysis, DocumentStates, Impact, ListImpact, SECTIONS, concerns_vms,
+    Analysis, DocumentStates, Impact, ListImpact, PinState, SECTIONS, concerns_vms,
 };
 use peerage_backups::jobs::BackupJob;
+use peerage_backups::pin::PinAuthority as _;
 use peerage_backups::schedule::BackupSchedule;
 use peerage_crdt::Replica;
 use peerage_settings::effective_fields;
@@ -14,6 +15,7 @@ use peerage_settings::effective_fields;
 use super::usage::{NodeUsage, UNNAMED};
 use crate::api::failure::{read_replica, require_membership};
 use crate::api::guests::vms::AUDIT;
+use crate::api::guests::vms::planner::storage_path;
 use crate::api::{Agent, List, Serve, VisibilityFilter};
 
 impl Serve<ListImpact> for Agent {
@@ -61,14 +63,36 @@ fn begin_analysis(
     let sees_jobs = visibility.is_allowed(AUDIT.on(Resource::Root));
     for (id, job) in BackupJob::all(replica) {
         let has_problem = job.storage_problem(&id, replica, roster).is_some();
-        analysis.add_job(if sees_jobs { &id } else { UNNAMED }, &job.storage, has_problem);
+        for storage in job.storages() {
+            let pin = pin_state(&current, storage, has_problem, visibility.manages_jobs(storage));
+            analysis.add_job(if sees_jobs { &id } else { UNNAMED }, storage, pin);
+        }
     }
     if let Some(schedule) = BackupSchedule::of(replica)
         && visibility.is_allowed(Privilege::DataCenterAudit.on(Resource::Root))
     {
-        analysis.add_schedule(&schedule.storage, schedule.pinned_storage(replica, roster).is_err());
+        let has_problem = schedule.pinned_storage(replica, roster).is_err();
+        let pin =
+            pin_state(&current, &schedule.storage, has_problem, visibility.manages_schedule());
+        analysis.add_schedule(&schedule.storage, pin);
     }
     analysis
+}
+
+fn pin_state(
+    current: &DocumentStates,
+    storage: &str,
+    has_problem: bool,
+    may_manage: bool,
+) -> PinState {
+    let is_new = current.get(&storage_path(storage)).is_none_or(|fields| fields.is_empty());
+    if may_manage && (is_new || !has_problem) {
+        PinState::Follows
+    } else if has_problem {
+        PinState::Broken
+    } else {
+        PinState::Fixed
+    }
 }
 
 /// Returns the last known names of a node's VMs, as far as the caller may see them.

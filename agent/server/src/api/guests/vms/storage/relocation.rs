@@ -9,7 +9,6 @@ use std::path::Path as FilePath;
 use std::time::Duration;
 
 use peerage_access_proto::{Caller, Privilege};
-use peerage_api::cluster_backups::schedule::SetBackupSchedule;
 use peerage_api::monitor::jobs::{CancelTask, FollowTask};
 use peerage_api::settings::{Fields, WriteOutcome};
 use peerage_api::storage::relocation::{MoveStorage, RelocateVm, StorageMove};
@@ -31,7 +30,6 @@ use super::usage::NodeUsage;
 use crate::api::failure::{
     bad_name_error, bad_request, failed_error, read_replica, refused_error, require_membership,
 };
-use crate::api::guests::vms::backups::job_changes::JobChange;
 use crate::api::guests::vms::backups::moved::BackupCheck;
 use crate::api::guests::vms::planner::ALL_STORAGES;
 use crate::api::settings::{no_document_error, parse_fields};
@@ -56,8 +54,8 @@ struct PathChange {
     directory: String,
     /// The nodes that the storage is restricted to, or `None` if it is on all of them.
     nodes: Option<Vec<String>>,
-    /// The backup jobs that have accepted the storage as it was.
-    backup_jobs: Vec<String>,
+    /// Whether a backup job has accepted the storage as it was.
+    has_backup_jobs: bool,
     /// Whether the schedule of the configuration's backups has accepted it too.
     has_schedule: bool,
 }
@@ -127,9 +125,9 @@ impl PathChange {
         let options = WriteOptions { dry_run: true, ..write_options(visibility) };
         prepare_edits(replica, vec![(path.clone(), edit.clone())], options)?;
 
-        let mut jobs = BackupJob::all(replica);
-        jobs.retain(|id, job| {
-            job.storage == storage && job.storage_problem(id, replica, roster).is_none()
+        let has_backup_jobs = BackupJob::all(replica).iter().any(|(id, job)| {
+            job.storages().contains(&storage.as_str())
+                && job.storage_problem(id, replica, roster).is_none()
         });
         let has_schedule = BackupSchedule::of(replica).is_some_and(|schedule| {
             schedule.storage == storage && schedule.pinned_storage(replica, roster).is_ok()
@@ -137,7 +135,7 @@ impl PathChange {
         Ok(Self {
             directory: text_field(&fields_after_edit(Some(document), &edit), "path"),
             nodes: fields.get("nodes").and_then(|nodes| Vec::deserialize(nodes).ok()),
-            backup_jobs: jobs.into_keys().collect(),
+            has_backup_jobs,
             has_schedule,
             wait: request.wait,
             timeout: request.timeout,
@@ -247,8 +245,7 @@ impl MoveJob {
         self.check_cancelled()?;
         let outcome = self.write_setting().await?;
         if outcome.changed {
-            self.update_backup_jobs().await;
-            self.update_schedule().await;
+            self.report_suspended_backups();
         }
 
         let mut failure = None;
@@ -335,30 +332,26 @@ impl MoveJob {
         single_write_outcome(committed.await?)
     }
 
-    /// Accepts the new path for the configuration's backups, if the caller may schedule them.
-    async fn update_schedule(&self) {
-        if !self.change.has_schedule {
-            return;
+    /// Reports the backups whose pins have not followed, because the caller may not manage them.
+    fn report_suspended_backups(&self) {
+        let Self { agent, caller, job, change, .. } = self;
+        let visibility = agent.visibility_filter(caller);
+        let job_access = visibility
+            .authorize_backup_jobs()
+            .and_then(|()| visibility.authorize_use(change.path.as_str()));
+        if change.has_backup_jobs
+            && let Err(ApiError { message: why, .. }) = job_access
+        {
+            job.report(&format!("a backup job is suspended until it is saved again: {why}"));
         }
-        let accepted =
-            self.agent.serve_authorized(&self.caller, SetBackupSchedule::default()).await;
-        if let Err(ApiError { message: why, .. }) = accepted {
-            self.job.report(&format!(
+        if change.has_schedule
+            && let Err(ApiError { message: why, .. }) =
+                agent.require_everywhere(caller, Privilege::BASE)
+        {
+            job.report(&format!(
                 "the backups of the cluster's configuration are suspended until an administrator \
                  runs `peerage backup-schedule set`: {why}"
             ));
-        }
-    }
-
-    /// Accepts the new path for the backup jobs, if the caller may change them.
-    async fn update_backup_jobs(&self) {
-        for id in &self.change.backup_jobs {
-            let accepted =
-                self.agent.write_backup_job(&self.caller, id.clone(), JobChange::AcceptStorage);
-            if let Err(ApiError { message: why, .. }) = accepted.await {
-                self.job
-                    .report(&format!("a backup job is suspended until it is saved again: {why}"));
-            }
         }
     }
 }

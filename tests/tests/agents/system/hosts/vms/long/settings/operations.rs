@@ -35,7 +35,7 @@ const OPERATIONS: &[(&[&str], &str)] = &[
     (&["storage remove nas1", "import proxmox /srv/pve"], NO_STORAGE),
     (&["storage remove san"], JOB_STOPPED),
     (&["storage set san content=images"], JOB_STOPPED),
-    (&["storage set san nodes=pve-1"], "suspends these backup jobs: nightly;"),
+    (&["storage set san nodes=pve-1"], ""),
     (&["network set backend comment=fast"], ""),
     (&["network remove backend"], NO_VNET),
     (&["network remove overlay --force"], NO_VNET),
