@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use peerage_api::cluster_backups::{BackupContents, MakeBackup, MakeEncryptedBackup};
+use peerage_api::guests::ListGuests;
 use peerage_api::{ApiError, ByteSize, ErrorCode};
 use peerage_base::atomic_file::{Durability, Replacement};
 use tempfile::NamedTempFile;
@@ -20,6 +21,9 @@ use crate::client::passphrase;
 use crate::client::source::{BackupInput, is_standard_stream, memory_file};
 use crate::output::table::Table;
 use crate::output::text::{abbreviate_id, format_count};
+
+const NO_GUESTS: &str =
+    "it has the cluster's configuration, and no guests: `peerage guest backup` backs those up";
 
 /// Back up a node's cluster data to a file.
 #[derive(Debug, Args)]
@@ -126,6 +130,7 @@ pub(super) async fn run_backup(
         let pipe = (!is_stdout).then_some(file.as_path());
         return back_up_to_stream(pipe, &args, client, console).await;
     }
+    check_not_a_guest(&name, client).await?;
     check_destination(&file, force)?;
     let request = BackupRequest::read(&args, console)?;
     let contents = back_up_to_file(&file, force, &request, client, console).await?;
@@ -135,6 +140,7 @@ pub(super) async fn run_backup(
     }
     console.print_table(&contents_table(&contents))?;
     console.print_info(format_args!("written to {} and verified", file.display()));
+    console.print_info(NO_GUESTS);
     if contents.identity {
         console
             .print_info("it contains the private keys of this node: keep it as safe as a password");
@@ -143,6 +149,25 @@ pub(super) async fn run_backup(
         console.print_info("it is encrypted and contains the secrets: do not lose the passphrase");
     }
     Ok(())
+}
+
+/// Refuses a bare file name that is the name of a guest, whose backup the user would expect.
+async fn check_not_a_guest(name: &str, client: &Client) -> Result<(), ApiError> {
+    if name.contains('/') {
+        return Ok(());
+    }
+    // The backup must also work for a name that is no valid filter, or if guests cannot be listed.
+    let request = ListGuests { target: format!("name:{name}") };
+    let guests = client.call(&request).await.unwrap_or_default();
+    if !guests.iter().any(|guest| guest.is_manageable() && guest.name.eq_ignore_ascii_case(name)) {
+        return Ok(());
+    }
+    let message =
+        format!("{name} is a guest, but this command saves only the cluster's configuration");
+    Err(ApiError::new(ErrorCode::BadRequest, message).hint(format!(
+        "`peerage guest backup {name}` backs up the guest, and `peerage backup ./{name}` writes a \
+         file of that name"
+    )))
 }
 
 /// Writes a backup to a temporary file, and moves it to `file` only once it is synced and verified.
@@ -228,7 +253,9 @@ async fn back_up_to_stream(
     }
     written?;
     let message = format!("a verified backup of {} was written", ByteSize(contents.bytes));
-    console.print_result(&contents, message)
+    console.print_result(&contents, message)?;
+    console.print_info(NO_GUESTS);
+    Ok(())
 }
 
 fn interrupted_error() -> ApiError {
