@@ -7,8 +7,9 @@
 #   peerage token create prometheus --user prometheus --scope read --ttl 0 |
 #     install -o prometheus -m 600 /dev/stdin /etc/prometheus/peerage.token
 #
-# grafana.json is a dashboard for these metrics.
-# `peerage_members_failed > 0` and `peerage_notices > 0` are good first alerts.
+# grafana.json is a dashboard for these metrics, and alerts.yml has alert rules.
+rule_files:
+  - /usr/share/doc/peerage/alerts.yml
 scrape_configs:
   - job_name: peerage
     scheme: https

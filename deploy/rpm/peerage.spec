@@ -51,6 +51,7 @@ cp -a "%{peerage_tree}/usr" "%{buildroot}"
 /usr/share/peerage
 %dir /usr/share/doc/peerage
 %doc /usr/share/doc/peerage/README.md
+%doc /usr/share/doc/peerage/alerts.yml
 %doc /usr/share/doc/peerage/grafana.json
 %doc /usr/share/doc/peerage/prometheus.yml
 %doc /usr/share/man/man1/peerage.1.gz

@@ -79,6 +79,8 @@ pub(super) struct View {
     pub(super) current_url: String,
     /// Whether the page is the response to a form submission.
     pub(super) is_form_response: bool,
+    /// Whether the page's script has requested it, as a live update.
+    pub(super) is_refresh: bool,
     /// Whether the page has opted out of live updates.
     pub(super) is_still: bool,
     /// The revision of the agent's state, read before the page is rendered.
@@ -121,6 +123,7 @@ impl FromRequestParts<Agent> for View {
             theme: cookie_value(&parts.headers, THEME).and_then(Theme::parse),
             current_url: parts.uri.path_and_query().map_or("/", |here| here.as_str()).to_owned(),
             is_form_response: parts.method != Method::GET,
+            is_refresh: parts.headers.contains_key("x-refresh"),
             is_still: false,
             branches: OnceLock::new(),
             guest_context: OnceLock::new(),

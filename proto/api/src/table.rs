@@ -97,6 +97,7 @@ macro_rules! operations {
             $crate::guests::backups::BackUpVm,
             $crate::guests::backups::ListVmBackups,
             $crate::guests::backups::GetBackupCoverage,
+            $crate::guests::backups::CheckVmBackups,
             $crate::guests::backups::VerifyVmBackup,
             $crate::guests::backups::RestoreVm,
             $crate::guests::backups::RemoveVmBackup,

@@ -51,6 +51,6 @@ pub use peerage_node::feed::FeedEvent;
 pub use rights::{VisibilityFilter, authorize, authorize_operation};
 pub use serve::{FileDownload, ItemStream, Reply, ReplyShape, Serve, StreamLimits, StreamStep};
 
-pub use self::monitor::metrics::{MetricsSnapshot, NotReadyError};
+pub use self::monitor::metrics::{GuestMetrics, MetricsSnapshot, NotReadyError};
 pub use self::settings::offline::{inspect_backup, list_missing_secrets, query_backup};
 pub use self::settings::schema::describe_section;

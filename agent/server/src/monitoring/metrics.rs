@@ -12,11 +12,15 @@ use peerage_monitor_proto::metrics;
 use peerage_monitor_proto::resources::Figure;
 use peerage_types::notice::NoticeTopic;
 
+use super::guests::to_seconds;
 use super::host::{HostSnapshot, Sample};
-use crate::api::MetricsSnapshot;
+use crate::api::{GuestMetrics, MetricsSnapshot};
 
 /// The label whose value is the name of a libvirt VM.
 pub(super) const VM_LABEL: &str = "vm";
+
+/// The label whose value is a [`GuestMetrics::label`].
+pub(super) const GUEST_LABEL: &str = "guest";
 
 /// The Prometheus type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,6 +58,7 @@ pub struct Metric {
 enum Source {
     Agent(fn(&MetricsSnapshot) -> Vec<Sample>),
     Host(fn(&HostSnapshot) -> Vec<Sample>),
+    Guest(fn(&GuestMetrics) -> Option<f64>),
 }
 
 impl Metric {
@@ -61,6 +66,12 @@ impl Metric {
         match self.read {
             Source::Agent(read) => read(snapshot),
             Source::Host(read) => host.map(read).unwrap_or_default(),
+            Source::Guest(read) => {
+                let guests = snapshot.managed_guests.iter();
+                guests
+                    .filter_map(|guest| Some(labelled_sample(&guest.label, read(guest)?)))
+                    .collect()
+            }
         }
     }
 }
@@ -81,6 +92,15 @@ const fn host_gauge(
     read: fn(&HostSnapshot) -> Vec<Sample>,
 ) -> Metric {
     Metric { name, kind: MetricKind::Gauge, label, help, read: Source::Host(read) }
+}
+
+const fn guest_gauge(
+    name: &'static str,
+    help: &'static str,
+    read: fn(&GuestMetrics) -> Option<f64>,
+) -> Metric {
+    let label = Some(GUEST_LABEL);
+    Metric { name, kind: MetricKind::Gauge, label, help, read: Source::Guest(read) }
 }
 
 const fn vm_counter(
@@ -106,7 +126,7 @@ const fn counter(
 }
 
 /// All metrics, in output order. A row has the name, the label, the help text, and a function that
-/// reads the samples from the agent's snapshot (`a`) or the host's (`h`).
+/// reads the samples from the agent's snapshot (`a`), the host's (`h`) or a guest's (`g`).
 pub const METRICS: &[Metric] = &[
     gauge("peerage_build_info", Some("version"), "Always 1; the label is the version.", |a| {
         vec![labelled_sample(&a.status.version, 1)]
@@ -433,6 +453,53 @@ pub const METRICS: &[Metric] = &[
         "Size of each active storage.",
         |h| h.storages(|usage| usage.total),
     ),
+    guest_gauge(
+        "peerage_guest_running",
+        "1 if a VM or a container of peerage is running, otherwise 0.",
+        |g| g.is_in_state(State::Running),
+    ),
+    guest_gauge("peerage_guest_crashed", "1 if the guest has crashed, otherwise 0.", |g| {
+        g.is_in_state(State::Crashed)
+    }),
+    guest_gauge(
+        "peerage_guest_cpu_usage_ratio",
+        "CPU time that the guest uses, where 1 is one CPU of the host.",
+        |g| Some(g.guest.cpu_percent? / 100.0),
+    ),
+    guest_gauge("peerage_guest_memory_bytes", "Memory of the host that the guest uses.", |g| {
+        Some(g.guest.memory_bytes? as f64)
+    }),
+    guest_gauge(
+        "peerage_guest_backup_state",
+        "State of the guest's backups: 0 ok, 1 scheduled, 2 due, 3 unprotected, 4 uncovered, \
+         5 overdue, 6 missing, 7 failed.",
+        GuestMetrics::backup_state,
+    ),
+    guest_gauge(
+        "peerage_guest_backup_protected",
+        "1 if the guest has a backup that would outlast the loss of its disks, otherwise 0.",
+        |g| Some(f64::from(g.backups.as_ref()?.is_protected())),
+    ),
+    guest_gauge(
+        "peerage_guest_backup_time_seconds",
+        "Time of the guest's newest good backup, in Unix seconds; one that protects it is preferred.",
+        |g| g.backup_time(|last| last.time_ms),
+    ),
+    guest_gauge(
+        "peerage_guest_backup_seen_time_seconds",
+        "When the files of that backup were last seen, in Unix seconds.",
+        |g| g.backup_time(|last| last.seen_ms),
+    ),
+    guest_gauge(
+        "peerage_guest_backup_verified_time_seconds",
+        "When the checksums of that backup were last compared, in Unix seconds.",
+        |g| g.backup_time(|last| last.verified_ms),
+    ),
+    guest_gauge(
+        "peerage_guest_backup_booted_time_seconds",
+        "When a backup of the guest last passed a boot test, in Unix seconds.",
+        |g| g.backups.as_ref()?.booted_ms.map(to_seconds),
+    ),
     host_gauge("peerage_vm_cores", Some(VM_LABEL), "Cores of each running libvirt VM.", |h| {
         h.vms(|vm| Some(vm.cores.into()))
     }),
@@ -562,12 +629,12 @@ mod tests {
     use super::*;
 
     const DASHBOARD: &str = include_str!("../../../../deploy/grafana.json");
-    const SCRAPE: &str = include_str!("../../../../deploy/prometheus.yml");
+    const ALERTS: &str = include_str!("../../../../deploy/alerts.yml");
 
     #[test]
     fn deploy_files_use_only_existing_metrics() {
         let known: BTreeSet<_> = METRICS.iter().map(|metric| metric.name).collect();
-        for (file, text) in [("grafana.json", DASHBOARD), ("prometheus.yml", SCRAPE)] {
+        for (file, text) in [("grafana.json", DASHBOARD), ("alerts.yml", ALERTS)] {
             let named = metric_names_in(text);
             assert!(!named.is_empty(), "{file} names no metric at all");
             let strange: Vec<_> = named.iter().filter(|name| !known.contains(**name)).collect();

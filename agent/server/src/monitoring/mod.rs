@@ -2,9 +2,10 @@
 //!
 //! `/healthz` is for load balancers and unauthenticated clients, so it reveals no names. `/metrics`
 //! names the members, so it requires `dc.audit` on `/` unless the configuration makes it public.
-//! It leaves out the objects that a deny rule hides from the caller, and the VMs on which the caller
+//! It leaves out the objects that a deny rule hides from the caller, and the guests on which the caller
 //! lacks `guest.audit`.
 
+mod guests;
 mod host;
 mod metrics;
 
@@ -117,6 +118,10 @@ impl MonitoringState {
         let CachedMetrics { agent, host, .. } = cache.insert(cached);
         let text = metrics::render_prometheus_text(agent, host.as_ref(), |label, value| {
             let Some(visibility) = &visibility else { return false };
+            if label == metrics::GUEST_LABEL {
+                let found = agent.managed_guests.iter().find(|guest| guest.label == value);
+                return !found.is_some_and(|found| visibility.is_visible(&found.guest));
+            }
             if label != metrics::VM_LABEL {
                 return names_denied_object(visibility, label, value);
             }

@@ -144,6 +144,7 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("POST", "vm-backups/{node}/{storage}/{uuid}/{backup}/restore", "guest.backup", "any"),
     ("POST", "vm-backups/{node}/{storage}/{uuid}/{backup}/remove", "guest.backup", "any"),
     ("GET", "vm-backups/coverage", "guest.audit", "any"),
+    ("POST", "vm-backups/check", "guest.audit", "any"),
     ("GET", "backup-jobs", "guest.audit", "/"),
     ("POST", "backup-jobs", "guest.backup", "/"),
     ("PATCH", "backup-jobs/{job}", "guest.backup", "/"),

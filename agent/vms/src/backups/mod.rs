@@ -1,6 +1,7 @@
 //! The backups of VMs: their tasks, the replicated record of each VM, and the scheduler of jobs.
 
 mod attempts;
+mod checks;
 mod jobs;
 mod readiness;
 mod records;

@@ -3,25 +3,20 @@
 //! A record holds the last good backup on each storage, each job's last run, and the last failure.
 //! The scheduler decides from these records which backups are due, and which VMs need a warning.
 
-use peerage_backups::jobs::{BackupFailure, BackupRecord, GoodBackup};
+use peerage_api::guests::backups::{CheckedBackup, Finding};
+use peerage_backups::jobs::{BackupRecord, GoodBackup};
 use peerage_crdt::Replica;
-use peerage_guest::vm::{BackupReport, BackupRequest, VmBackup, VmId};
+use peerage_guest::vm::{BackupRef, BackupReport, BackupRequest, VmBackup, VmId};
+use peerage_types::id::NodeId;
 use tracing::warn;
 
+use super::checks::check_in_listing;
 use crate::Vms;
 use crate::identity::commit_edits;
 use crate::snapshots::vm_id;
 
 /// Maximum length of an error in a record, in characters.
 const PROBLEM_CHARS_MAX: usize = 600;
-
-/// What a listing of a storage shows about a backup that a record calls good.
-enum Finding {
-    /// The backup is intact, or the listing does not show that.
-    NoChange,
-    Damaged(String),
-    Gone,
-}
 
 /// Truncates an error message to the length that a record allows.
 pub(super) fn shorten(problem: &str) -> String {
@@ -89,75 +84,34 @@ impl Vms {
         report: &BackupReport,
     ) {
         let BackupRequest::List(storage, vm_filter) = request else { return };
-        for (vm, recorded) in expected {
-            let backups: Vec<_> =
-                report.backups.iter().filter(|backup| backup.id.uuid == vm).cloned().collect();
-            let was_requested = vm_filter.as_ref().is_none_or(|filter| filter == vm.as_str());
-            let is_fully_listed = was_requested && !report.is_partial;
-            let list_covers_vm = !backups.is_empty() || is_fully_listed;
-
-            let problem = match self.find_in_listing(&recorded, &backups, list_covers_vm) {
-                Finding::NoChange => continue,
-                Finding::Damaged(why) => Some(why),
-                Finding::Gone => None,
-            };
-            let replacement =
-                self.last_good_backup(&BackupReport { backups, ..BackupReport::default() });
-            self.replace_last_backup(&vm, storage.clone(), recorded, replacement, problem).await;
-        }
-    }
-
-    /// Looks for the `recorded` backup among the `listed` backups of its VM. `list_covers_vm` is
-    /// false if the listing may have skipped that VM.
-    fn find_in_listing(
-        &self,
-        recorded: &GoodBackup,
-        listed: &[VmBackup],
-        list_covers_vm: bool,
-    ) -> Finding {
-        if let Some(backup) =
-            listed.iter().find(|backup| backup.id.backup.as_str() == recorded.name)
-        {
-            return match &backup.problem {
-                Some(problem) => Finding::Damaged(shorten(problem)),
-                None => Finding::NoChange,
-            };
-        }
-        // Only the node that recorded a backup can know that it is gone, because another node's
-        // local storage of the same ID has other backups.
-        if list_covers_vm && recorded.node == self.0.node.id() {
-            Finding::Gone
-        } else {
-            Finding::NoChange
-        }
-    }
-
-    /// Replaces a VM's last good backup on a storage, and notes `problem` as a failure. Does
-    /// nothing if the record has changed in the meantime, and no longer names the `recorded`
-    /// backup.
-    async fn replace_last_backup(
-        &self,
-        vm: &VmId,
-        storage: String,
-        recorded: GoodBackup,
-        replacement: Option<GoodBackup>,
-        problem: Option<String>,
-    ) {
         let at_ms = self.0.node.now().wall_ms;
-        self.update_backup_record(vm, move |record| {
-            if record.last.get(&storage) != Some(&recorded) {
-                return;
+        let mut losses: Vec<CheckedBackup> = Vec::new();
+        for (uuid, recorded) in expected {
+            let Ok(backup) = recorded.name.parse() else { continue };
+            let id = BackupRef { storage: storage.clone(), uuid, backup };
+            let Some(checked) = check_in_listing(id, vm_filter.as_deref(), report, at_ms) else {
+                continue;
+            };
+            // Only the holder can know that a backup is gone, because another node's local storage
+            // of the same ID has other backups.
+            if let Finding::Lost { damage, .. } = &checked.finding
+                && (damage.is_some() || recorded.node == self.0.node.id())
+            {
+                losses.push(checked);
             }
-            set_last_good_backup(record, storage, replacement);
-            if let Some(message) = problem {
-                record.failure = Some(BackupFailure { at_ms, message });
-            }
-        })
-        .await;
+        }
+        if !losses.is_empty() {
+            self.save_observations(losses, Default::default()).await;
+        }
     }
 
-    /// Returns the backup that was just made if it is good, and else the newest good one.
-    pub(super) fn last_good_backup(&self, report: &BackupReport) -> Option<GoodBackup> {
+    /// Returns the backup that was just made if it is good, and else the newest good one. `holder`
+    /// is the node whose storage the report is about.
+    pub(super) fn last_good_backup(
+        &self,
+        report: &BackupReport,
+        holder: NodeId,
+    ) -> Option<GoodBackup> {
         let last = match created_backup(report) {
             Some(backup) => backup,
             None => report
@@ -169,7 +123,10 @@ impl Vms {
         Some(GoodBackup {
             name: last.id.backup.to_string(),
             time_ms: last.origin.time_ms,
-            node: self.0.node.id(),
+            node: holder,
+            seen_ms: Some(self.0.node.now().wall_ms),
+            verified_ms: last.verified_ms,
+            booted_ms: None,
         })
     }
 }
@@ -178,17 +135,4 @@ impl Vms {
 pub(super) fn created_backup(report: &BackupReport) -> Option<&VmBackup> {
     let name = report.created.as_ref()?;
     report.backups.iter().find(|backup| backup.id.backup == *name && backup.problem.is_none())
-}
-
-/// Sets or clears the last good backup on a storage.
-pub(super) fn set_last_good_backup(
-    record: &mut BackupRecord,
-    storage: String,
-    last: Option<GoodBackup>,
-) {
-    if let Some(backup) = last {
-        record.last.insert(storage, backup);
-    } else {
-        record.last.remove(&storage);
-    }
 }

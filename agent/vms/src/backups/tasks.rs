@@ -15,7 +15,7 @@ use peerage_inventory::{GuestKey, Inventory, State};
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter};
 use peerage_types::id::NodeId;
 
-use super::records::{created_backup, set_last_good_backup, shorten};
+use super::records::{created_backup, shorten};
 use crate::identity::guest_key;
 use crate::job::vm_task;
 use crate::worker::failed;
@@ -145,6 +145,9 @@ impl Vms {
             let guests = &self.0.guests;
             guests.wait_for_listing(key.engine, |inventory| !is_paused(inventory, &key)).await;
         }
+        if report.is_ok() {
+            self.record_disk_storages(&order.vm).await;
+        }
         self.record_attempt(order, requester, &report, &job).await;
 
         let backup = checked_backup(&report?)?;
@@ -168,12 +171,14 @@ impl Vms {
     ) {
         let BackupOrder { vm, storage, job: job_order, .. } = order;
         let was_storage_listed = report.is_ok();
-        let last_good = report.as_ref().ok().and_then(|report| self.last_good_backup(report));
+        let holder = self.0.node.id();
+        let last_good =
+            report.as_ref().ok().and_then(|report| self.last_good_backup(report, holder));
         let outcome = self.attempt_outcome(report, job);
 
         self.update_backup_record(&vm, move |record| {
             if was_storage_listed {
-                set_last_good_backup(record, storage, last_good);
+                record.set_last_good_backup(storage, last_good);
                 record.failure = None;
             }
             outcome.apply_to(record, job_order, requester);
@@ -231,7 +236,7 @@ impl Vms {
 
     /// Updates a VM's record after its backup `id` was verified or deleted.
     async fn record_verification_or_removal(&self, id: BackupRef, report: BackupReport) {
-        let last = self.last_good_backup(&report);
+        let last = self.last_good_backup(&report, self.0.node.id());
         let at_ms = self.0.node.now().wall_ms;
         let me = self.0.node.id();
         let vm = id.uuid.clone();
@@ -246,7 +251,11 @@ impl Vms {
                 return;
             }
 
-            set_last_good_backup(record, id.storage, last);
+            // A backup that a user has deleted is no loss, even if a check has missed it first.
+            record
+                .lost
+                .take_if(|lost| report.problem.is_none() && lost.backup.name == id.backup.as_str());
+            record.set_last_good_backup(id.storage, last);
             if let Some(problem) = &report.problem {
                 record.failure = Some(BackupFailure { at_ms, message: shorten(problem) });
             }

@@ -30,7 +30,9 @@ use peerage_server::api::Agent;
 
 pub(super) use self::components::render_guest_search_results;
 pub(super) use self::node::{render_guest_and_tag_panels, render_maintenance_buttons};
-pub(super) use self::vms::{render_backup_panels, render_container_button, render_create_button};
+pub(super) use self::vms::{
+    render_backup_panels, render_backup_summary, render_container_button, render_create_button,
+};
 use crate::menu::Page;
 use crate::page::{MIGRATIONS_PATH, VM_HEALTH_PATH};
 

@@ -108,7 +108,7 @@ pub(super) async fn render_checklist(view: &View) -> Option<Markup> {
 
     let coverage = match has_many_vms {
         true => None,
-        false => view.call(GetBackupCoverage {}).await.ok(),
+        false => view.call(GetBackupCoverage::default()).await.ok(),
     };
     let backup = match &coverage {
         Some(coverage) => observe_backup(view, coverage),

@@ -17,6 +17,7 @@ use super::state::render_node_link;
 use super::view::View;
 use crate::cluster::nodes::sort_members;
 use crate::cluster::start::{StartPageInput, render_start_page};
+use crate::guests::render_backup_summary;
 use crate::monitor::events::render_event_row;
 use crate::monitor::resources::{ClusterUsage, render_cluster_graphs};
 use crate::widgets::markdown::render_untrusted_markdown;
@@ -44,10 +45,11 @@ pub(super) async fn show_front_page(view: View) -> Response {
             None => view.render_error_page(&error),
         };
     }
-    let (guests, usage, checklist) = tokio::join!(
+    let (guests, usage, checklist, backups) = tokio::join!(
         ClusterGuests::count(&view),
         ClusterUsage::load(&view),
-        checklist::render_checklist(&view)
+        checklist::render_checklist(&view),
+        render_backup_summary(&view)
     );
     let has_checklist = checklist.is_some();
     let facts = html! { li { (view.cluster_name()) } li { ((view.messages().summary.nodes)(view.current_members().count())) } };
@@ -59,6 +61,7 @@ pub(super) async fn show_front_page(view: View) -> Response {
             (render_cluster_graphs(&view).await)
             (render_notes_panel(&view))
             (render_nodes_panel(&view, &guests, &usage))
+            (backups)
             (render_events_panel(&view))
         }
     };

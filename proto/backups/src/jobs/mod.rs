@@ -12,7 +12,7 @@ mod schedule;
 mod tests;
 
 pub use job::{BackupJob, JOBS_MAX};
-pub use record::{BackupFailure, BackupRecord, GoodBackup, JobRun};
+pub use record::{BackupFailure, BackupRecord, GoodBackup, JobRun, LostBackup};
 pub use retarget::{FILTER_BYTES_MAX, retarget_edits};
 pub use retention::{ParseRetentionError, Retention};
 pub use schedule::{ParseScheduleError, Schedule};

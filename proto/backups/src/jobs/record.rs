@@ -3,7 +3,7 @@
 //! The record is replicated, so that it follows a migration, and can be read after the VM's node
 //! is lost.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_crdt::{Edit, Path, Replica};
 use peerage_settings::system_record;
@@ -23,6 +23,15 @@ pub struct BackupRecord {
     pub runs: BTreeMap<String, JobRun>,
     /// A manual backup or a verification that has failed since the last good backup.
     pub failure: Option<BackupFailure>,
+    /// A good backup that has vanished or decayed, and that no other has made up for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost: Option<LostBackup>,
+    /// When any of its backups last passed a boot test, in milliseconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub booted_ms: Option<u64>,
+    /// The IDs of the storages with the VM's disks, once its node has observed them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk_storages: Option<BTreeSet<String>>,
 }
 
 /// A backup that was whole when a node last looked.
@@ -32,8 +41,28 @@ pub struct GoodBackup {
     pub name: String,
     /// Its point in time, in milliseconds since 1970.
     pub time_ms: u64,
-    /// The node that has seen the backup. The storage may be local to that node.
+    /// The node that holds the backup. On a shared storage, the node that wrote or found it.
     pub node: NodeId,
+    /// When its files were last seen, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seen_ms: Option<u64>,
+    /// When its checksums were last compared, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verified_ms: Option<u64>,
+    /// When it passed a boot test, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub booted_ms: Option<u64>,
+}
+
+/// A backup that was the newest good one on its storage, until a node found it gone or damaged.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostBackup {
+    /// The ID of its storage.
+    pub storage: String,
+    /// The backup as it was last seen.
+    pub backup: GoodBackup,
+    /// When the loss was found, in milliseconds since 1970.
+    pub at_ms: u64,
 }
 
 /// How far a job has come for one VM.
@@ -69,6 +98,38 @@ impl BackupRecord {
         let Some(path) = record_path(uuid) else { return Self::default() };
         let Some(document) = replica.document(&path) else { return Self::default() };
         system_record::read(document, FIELD).unwrap_or_default()
+    }
+
+    /// Reads all records, each with the UUID of its VM.
+    pub fn all(replica: &Replica) -> impl Iterator<Item = (&str, Self)> {
+        replica.documents(ROOT).filter_map(|(path, document)| {
+            Some((path.as_str().strip_prefix(ROOT)?, system_record::read(document, FIELD)?))
+        })
+    }
+
+    /// Returns the backups that should exist, each with the ID of its storage. The lost one is among
+    /// them, because its files can return.
+    pub fn expected_copies(&self) -> impl Iterator<Item = (&String, &GoodBackup)> {
+        self.last.iter().chain(self.lost.iter().map(|lost| (&lost.storage, &lost.backup)))
+    }
+
+    /// Sets or clears the last good backup on a storage, and keeps the time of the last boot test.
+    pub fn set_last_good_backup(&mut self, storage: String, last: Option<GoodBackup>) {
+        let previous = self.last.remove(&storage);
+        if let Some(previous) = &previous {
+            self.booted_ms = self.booted_ms.max(previous.booted_ms);
+        }
+        let Some(mut backup) = last else { return };
+
+        if let Some(previous) = previous.filter(|previous| previous.name == backup.name) {
+            backup.booted_ms = backup.booted_ms.max(previous.booted_ms);
+        }
+        self.booted_ms = self.booted_ms.max(backup.booted_ms);
+        self.lost.take_if(|lost| {
+            let is_replaced = lost.storage == storage && backup.time_ms >= lost.backup.time_ms;
+            is_replaced || backup.time_ms >= lost.at_ms
+        });
+        self.last.insert(storage, backup);
     }
 
     /// Applies `change` to the record of a VM, and returns the edit that stores the result. Returns

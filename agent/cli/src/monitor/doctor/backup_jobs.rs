@@ -18,7 +18,7 @@ pub(super) async fn check_backup_jobs(client: &Client) -> Result<Vec<Finding>, A
     if jobs.is_empty() {
         return Ok(Vec::new());
     }
-    let coverage = client.call(&GetBackupCoverage {}).await?;
+    let coverage = client.call(&GetBackupCoverage::default()).await?;
 
     let mut findings = Vec::new();
     for job in &jobs {

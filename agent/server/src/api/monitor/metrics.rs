@@ -1,11 +1,16 @@
 //! The readiness check and the metrics snapshot of this node.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerage_access_proto::{Caller, Process};
 use peerage_api::ApiResult;
 use peerage_api::cluster::members::Member;
 use peerage_api::cluster::node::Status;
+use peerage_api::guests::Guest;
+use peerage_api::guests::backups::VmCoverage;
+use peerage_api::target::Target;
 use peerage_apply::{ConsumerCounts, MirrorCounts, NotifyCounts};
 use peerage_guests::PowerCounts;
 use peerage_inventory::Inventory;
@@ -14,6 +19,7 @@ use peerage_types::notice::NoticeTopic;
 use tokio::time::timeout;
 
 use crate::api::cluster::status;
+use crate::api::failure::bad_request;
 use crate::api::redaction::NoticeFilter;
 use crate::api::{Agent, WebStatus, members};
 
@@ -59,8 +65,20 @@ pub struct MetricsSnapshot {
     pub certificates: Vec<(String, u64)>,
     /// This node's guests and engines.
     pub guests: Arc<Inventory>,
+    /// This node's VMs, and the containers that peerage manages.
+    pub managed_guests: Vec<GuestMetrics>,
     /// Counters of guest power actions.
     pub power: PowerCounts,
+}
+
+/// A guest of this node, with the state of its backups.
+pub struct GuestMetrics {
+    /// The guest's name. Its UUID if another guest of this node has that name too.
+    pub label: String,
+    /// The guest.
+    pub guest: Guest,
+    /// Its backups, as the records have them. `None` on a standalone node.
+    pub backups: Option<VmCoverage>,
 }
 
 impl Agent {
@@ -104,6 +122,7 @@ impl Agent {
         Ok(MetricsSnapshot {
             certificates,
             guests: self.guests.inventory(),
+            managed_guests: self.guest_metrics().await?,
             power: self.guests.power.counts(),
             status: status::collect_node_status(self, NoticeFilter::default()).await?,
             members,
@@ -115,5 +134,38 @@ impl Agent {
             notifications: self.programs.notify_counts(),
             certificate_expires_ms: certificate.map(|certificate| certificate.expires_ms),
         })
+    }
+
+    /// Each node exports only its own guests, so the cost does not grow with the cluster.
+    async fn guest_metrics(&self) -> ApiResult<Vec<GuestMetrics>> {
+        if !self.guests.inventory().guests.iter().any(|guest| guest.is_manageable()) {
+            return Ok(Vec::new());
+        }
+        // The samples are filtered for each reader.
+        let root = Process { uid: 0, gid: 0, user: None, groups: Vec::new(), session: None };
+        let root = Caller::Process(root);
+        let own_id = self.id();
+        let target = Target::of_guests(&format!("node:{own_id}")).map_err(bad_request)?;
+        let hosts = self.fetch_guest_tree(&root, &target).await;
+        let mut guests: Vec<Guest> = hosts.into_iter().flat_map(|host| host.guests).collect();
+        guests.retain(|guest| guest.is_manageable() && guest.node_id == own_id);
+
+        let mut backups = BTreeMap::new();
+        if self.node.membership().is_some() {
+            for vm in self.assess_backups(&root, guests.clone(), Vec::new()).await? {
+                backups.insert(vm.uuid.to_string(), vm);
+            }
+        }
+        let mut metrics = Vec::new();
+        for guest in &guests {
+            let has_namesake =
+                guests.iter().any(|other| other.name == guest.name && other.key != guest.key);
+            metrics.push(GuestMetrics {
+                label: if has_namesake { guest.key.clone() } else { guest.name.clone() },
+                guest: guest.clone(),
+                backups: backups.remove(&guest.key),
+            });
+        }
+        Ok(metrics)
     }
 }

@@ -30,6 +30,7 @@ use axum::Router;
 use axum::routing::get;
 use peerage_server::api::Agent;
 
+pub(crate) use self::backups::coverage::render_backup_summary;
 pub(crate) use self::backups::overview::render_backup_panels;
 pub(super) use self::create::import::render_import_button;
 pub(crate) use self::create::{render_container_button, render_create_button};

@@ -87,6 +87,15 @@ texts! {
         no_vms: "The cluster has no VMs of libvirt.", "叢集中沒有 libvirt 虛擬機。";
         unknown_nodes(&str): |nodes| format!("The VMs of these nodes are unknown: {nodes}"), |nodes| format!("無法得知這些節點的虛擬機：{nodes}");
         failed: "Failed", "失敗";
+        missing: "Files are missing", "檔案已遺失";
+        unprotected: "Backed up, but not protected", "已備份，但未受保護";
+        checked: "Checks", "檢查";
+        seen: "Files seen", "已確認檔案存在";
+        not_seen: "Files not checked yet", "尚未檢查檔案";
+        booted: "Boot test passed", "已通過開機測試";
+        protected: "Protected", "受保護";
+        is_protected: "Yes", "是";
+        is_not_protected: "No", "否";
         overdue: "Overdue", "逾期";
         due: "Due", "待執行";
         uncovered: "Not covered by a job", "未納入任何工作";

@@ -1,41 +1,61 @@
 //! Backup coverage: which jobs select a VM, and whether its backups are up to date.
 
+use std::time::Duration;
+
 use peerage_access_proto::{Privilege, Resource};
 use peerage_backups::jobs::{BackupJob, BackupRecord, JobRun};
 use peerage_guest::vm::VmId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::Protection;
+use crate::guests::snapshots::CHECKS_TIMEOUT;
 use crate::target::{PoolReading, Subject, Target, TargetError};
-use crate::{JsonResponse, Method, Operation};
+use crate::{JsonResponse, Method, Operation, deserialize_flag};
 
 /// The health warning of a node. Everyone sees it, so it names no VM.
 pub const BACKUP_NOTICE: &str = "the backup of a VM has failed or is overdue";
 
+const LOST_MESSAGE: &str = "the files of the newest backup are gone or damaged: make a new backup";
+
 /// How long after its time a run that has not succeeded is overdue.
 const OVERDUE_MS: u64 = 6 * 3_600_000;
 
-/// How long a failure outside of a job is reported, unless a backup succeeds.
+/// How long a failure outside of a job is reported, unless a backup succeeds. The same holds for
+/// the lost backup of a VM without a job.
 const FAILURE_LIFETIME_MS: u64 = 24 * 3_600_000;
 
 /// The keys that a job's filters may use. Other keys, such as a VM's state, can change without any
 /// action by a user, which would drop the VM from its job.
 const KEYS: [&str; 6] = ["id", "name", "node", "node-tag", "pool", "tag"];
 
-/// Lists the libvirt VMs, each with its backup jobs and its last good backup. It reads no storage,
-/// and includes the VMs of nodes that are down.
+/// Lists the VMs and containers, each with its backup jobs and its last good backup. It includes
+/// those of nodes that are down.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct GetBackupCoverage {}
+#[serde(default, deny_unknown_fields)]
+pub struct GetBackupCoverage {
+    /// Whether to first check that the files of the backups exist, which can take ten seconds.
+    /// Otherwise no storage is read.
+    #[serde(deserialize_with = "deserialize_flag", skip_serializing_if = "std::ops::Not::not")]
+    pub recheck: bool,
+    /// Whether to wait at most two seconds for that check, which then goes on in the background.
+    #[serde(deserialize_with = "deserialize_flag", skip_serializing_if = "std::ops::Not::not")]
+    pub brief: bool,
+}
 
 impl Operation for GetBackupCoverage {
     type Answer = JsonResponse<BackupCoverage>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "vm-backups/coverage";
     const PRIVILEGE: Privilege = Privilege::GuestAudit;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
+    }
+
+    fn timeout(&self) -> Duration {
+        CHECKS_TIMEOUT
     }
 }
 
@@ -65,8 +85,18 @@ pub struct VmCoverage {
     pub state: BackupState,
     /// What has failed. Otherwise, why one of its jobs cannot run, or which it has dropped out of.
     pub problem: Option<String>,
-    /// Its last good backup.
+    /// Its newest good backup, among those that protect it if there are any.
     pub last: Option<LastVmBackup>,
+    /// When any of its backups last passed a boot test, in milliseconds since 1970.
+    #[serde(default)]
+    pub booted_ms: Option<u64>,
+}
+
+impl VmCoverage {
+    /// Returns whether it has a backup that would outlast the loss of its disks.
+    pub fn is_protected(&self) -> bool {
+        self.last.as_ref().is_some_and(|last| last.protection == Protection::Protected)
+    }
 }
 
 /// A backup that was whole when a node last looked.
@@ -74,8 +104,23 @@ pub struct VmCoverage {
 pub struct LastVmBackup {
     /// Its point in time, in RFC 3339.
     pub time: String,
+    /// The same, in milliseconds since 1970. Null from a node of version 0.4.
+    #[serde(default)]
+    pub time_ms: Option<u64>,
     /// The ID of its storage.
     pub storage: String,
+    /// The name of the node that holds it. Null on a shared storage.
+    #[serde(default)]
+    pub node: Option<String>,
+    /// When its files were last seen, in milliseconds since 1970.
+    #[serde(default)]
+    pub seen_ms: Option<u64>,
+    /// When its checksums were last compared, in milliseconds since 1970.
+    #[serde(default)]
+    pub verified_ms: Option<u64>,
+    /// Whether it protects the VM.
+    #[serde(default)]
+    pub protection: Protection,
 }
 
 /// Whether the backups of a VM are up to date. The most urgent state is first.
@@ -86,6 +131,8 @@ pub struct LastVmBackup {
 pub enum BackupState {
     /// The last backup or verification has failed.
     Failed,
+    /// The files of its newest backup are gone or damaged.
+    Missing,
     /// A run has not succeeded within six hours of its time.
     Overdue,
     /// A run is waiting or in progress.
@@ -94,6 +141,8 @@ pub enum BackupState {
     Uncovered,
     /// A job has no backup of it yet.
     Scheduled,
+    /// Every run has succeeded, but no backup of its jobs protects it.
+    Unprotected,
     /// Every run has succeeded.
     Ok,
 }
@@ -103,10 +152,12 @@ impl BackupState {
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Failed => "failed",
+            Self::Missing => "missing",
             Self::Overdue => "overdue",
             Self::Due => "due",
             Self::Uncovered => "uncovered",
             Self::Scheduled => "scheduled",
+            Self::Unprotected => "unprotected",
             Self::Ok => "ok",
         }
     }
@@ -120,6 +171,7 @@ impl BackupState {
 /// Returns the backup state of a VM that `jobs` select, and the message of a failure.
 ///
 /// Each job has its own state, as does a recent failure outside of a job. The most urgent wins.
+/// The result is never [`BackupState::Unprotected`], which depends on the storages.
 pub fn assess<'j>(
     jobs: impl Iterator<Item = (&'j String, &'j BackupJob)>,
     record: &BackupRecord,
@@ -144,6 +196,12 @@ pub fn assess<'j>(
         states.push((state, run.problem));
     }
 
+    let has_job = !states.is_empty();
+    if let Some(lost) = &record.lost
+        && (has_job || now_ms.abs_diff(lost.at_ms) < FAILURE_LIFETIME_MS)
+    {
+        states.push((BackupState::Missing, Some(LOST_MESSAGE.to_owned())));
+    }
     if let Some(failure) = &record.failure
         && now_ms.abs_diff(failure.at_ms) < FAILURE_LIFETIME_MS
     {
@@ -224,7 +282,7 @@ fn is_allowed_term(term: &str) -> bool {
 mod tests {
     use peerage_backups::jobs::BackupFailure;
 
-    use super::BackupState::{Due, Failed, Overdue, Scheduled, Uncovered};
+    use super::BackupState::{Due, Failed, Missing, Overdue, Scheduled, Uncovered};
     use super::*;
 
     const HOUR_MS: u64 = 3_600_000;
@@ -260,6 +318,16 @@ mod tests {
         let record =
             BackupRecord { runs: [("nightly".to_owned(), run)].into(), ..BackupRecord::default() };
         assert_eq!([true, false].map(|enabled| state(enabled, &record, 30)), [Failed, Uncovered]);
+    }
+
+    #[test]
+    fn lost_backup_is_reported_for_a_day_or_while_a_job_covers_the_vm() {
+        let node = peerage_types::id::NodeId([1; 32]);
+        let backup = serde_json::json!({"name": "a", "time_ms": 0, "node": node});
+        let record = serde_json::json!({"lost": {"storage": "nas1", "backup": backup, "at_ms": 0}});
+        let record = serde_json::from_value(record).unwrap();
+        assert_eq!([1, 30].map(|hour| state(true, &record, hour)), [Missing, Missing]);
+        assert_eq!([23, 24].map(|hour| state(false, &record, hour)), [Missing, Uncovered]);
     }
 
     #[test]

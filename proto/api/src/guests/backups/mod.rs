@@ -1,9 +1,12 @@
 //! The API operations on the backups of VMs, and on the jobs that make them.
 
+mod checks;
 mod coverage;
 mod jobs;
 mod operations;
+mod protection;
 
+pub use checks::{CheckVmBackups, CheckedBackup, Finding, Replacement};
 pub use coverage::{
     BACKUP_NOTICE, BackupCoverage, BackupState, GetBackupCoverage, JobFilter, LastVmBackup,
     VmCoverage, assess,
@@ -20,3 +23,4 @@ pub use peerage_guest::vm::{
     BackupName, BackupRef, Consistency, DiskRestore, RestoreOptions, VmBackup,
 };
 pub use peerage_types::time::is_in_future;
+pub use protection::{CopyPlace, Protection};

@@ -8,6 +8,9 @@ use serde_json::{Value, json};
 use super::mock::{BACKUP_NAME, MockHost, WorkerMode};
 use super::{create_vm, fleet_with_hosts, run};
 
+/// The state after a good run. The storage `vault` is a directory on the VM's own host.
+const DONE: &str = "unprotected";
+
 fn fleet_with_vault() -> (Fleet, Vec<MockHost>) {
     let (fleet, hosts) = fleet_with_hosts(2);
     run(&fleet, "storage add vault type=dir path=/mnt/vault content=backup");
@@ -41,16 +44,16 @@ fn each_node_backs_up_its_vms_once_and_makes_up_for_missed_runs() {
     fleet[1].stop();
     for _ in 0..2 {
         fleet[0].run_cli(&["guest", "backup-job", "run", "nightly"]).assert_exit(0);
-        wait_for_states(&fleet, json!({"web": "ok", "db": "due", "test": "uncovered"}));
+        wait_for_states(&fleet, json!({"web": DONE, "db": "due", "test": "uncovered"}));
     }
     fleet[1].restart();
-    let all_ok = json!({"web": "ok", "db": "ok", "test": "uncovered"});
+    let all_ok = json!({"web": DONE, "db": DONE, "test": "uncovered"});
     wait_for_states(&fleet, all_ok.clone());
     assert_eq!(counts(), [2, 1]);
 
     hosts[1].state().mode = WorkerMode::Die;
     run(&fleet, "guest backup-job run nightly");
-    wait_for_states(&fleet, json!({"web": "ok", "db": "failed", "test": "uncovered"}));
+    wait_for_states(&fleet, json!({"web": DONE, "db": "failed", "test": "uncovered"}));
     let has_warning = || {
         fleet[0]
             .client()
@@ -67,14 +70,22 @@ fn each_node_backs_up_its_vms_once_and_makes_up_for_missed_runs() {
 
     // Whoever may edit a storage must not get the disks of every VM.
     let before = counts();
-    fleet[1].stop();
     for line in [
-        "guest backup-job set nightly --schedule minutely --target name:db",
-        "storage remove vault --yes",
-        "storage add vault type=dir path=/mnt/mine content=backup",
+        "role add editor settings.modify settings.audit",
+        "user add eve",
+        "grant add --to user:eve --role editor --path /",
     ] {
-        fleet[0].run_cli(&Vec::from_iter(line.split(' '))).assert_exit(0);
+        run(&fleet, line);
     }
+    let token = run(&fleet, "token create eve --user eve --scope editor@/").stdout;
+    fleet[1].stop();
+    let run_alone = |line: &str| fleet[0].run_cli(&Vec::from_iter(line.split(' '))).assert_exit(0);
+    run_alone("guest backup-job set nightly --schedule minutely --target name:db");
+    let body = json!({"set": {"content-dirs": {"backup": "mine"}}}).to_string();
+    let (status, response) =
+        request_with_token(&fleet[0], token.trim(), "PATCH /api/v1/settings/storage/vault", &body);
+    assert_eq!(status, 200, "{response}");
+    run_alone("storage set vault comment=unrelated");
     fleet[1].restart();
     wait_for_states(&fleet, json!({"web": "uncovered", "db": "failed", "test": "uncovered"}));
     assert_eq!(counts(), before);
@@ -216,10 +227,10 @@ fn run_waits_for_the_end_of_maintenance_and_for_a_start_at_boot() {
     run(&fleet, "node drain pve-2 --yes");
     for _ in 0..2 {
         run(&fleet, "guest backup-job run nightly");
-        wait_for_states(&fleet, json!({"web": "ok", "boot": "due", "db": "due"}));
+        wait_for_states(&fleet, json!({"web": DONE, "boot": "due", "db": "due"}));
     }
     run(&fleet, "node resume pve-2");
-    wait_for_states(&fleet, json!({"web": "ok", "boot": "due", "db": "ok"}));
+    wait_for_states(&fleet, json!({"web": DONE, "boot": "due", "db": DONE}));
     assert_eq!([0, 1].map(|it| hosts[it].state().backups.len()), [2, 1]);
 }
 
@@ -271,7 +282,7 @@ fn dropped_vm_and_job_that_cannot_run_are_reported_before_the_next_run() {
         run(&fleet, "guest tag pve-2/db --add prod");
         wait_for_problem(&fleet, "null");
         run(&fleet, "guest backup-job run nightly");
-        wait_for_states(&fleet, json!({"db": "ok"}));
+        wait_for_states(&fleet, json!({"db": DONE}));
         run(&fleet, "guest tag pve-2/db --remove prod");
         wait_for_problem(&fleet, "no longer selects");
         run(&fleet, remedy);
@@ -309,7 +320,7 @@ fn fleet_with_backup() -> (Fleet, Vec<MockHost>) {
     run(&fleet, "guest tag pve-2/db --add prod");
     run(&fleet, "guest backup-job add nightly --storage vault --target tag:prod --schedule 2-29");
     run(&fleet, "guest backup-job run nightly");
-    wait_for_states(&fleet, json!({"db": "ok"}));
+    wait_for_states(&fleet, json!({"db": DONE}));
     (fleet, hosts)
 }
 
@@ -335,4 +346,36 @@ fn storage_move_keeps_the_warning_about_a_dropped_vm() {
     run(&fleet, "storage set vault path=/mnt/new");
     wait_for_problem(&fleet, "no longer selects");
     run(&fleet, "guest backup-job run nightly");
+}
+
+#[test]
+fn job_follows_an_administrators_changes_of_its_storage() {
+    let (fleet, _hosts) = fleet_with_backup();
+    for line in [
+        "storage set vault nodes=pve-1,pve-2",
+        "settings try storage/vault shared=true --for 1h",
+        "storage remove vault --yes",
+        "storage add vault type=dir path=/mnt/other content=backup",
+    ] {
+        run(&fleet, line);
+        let jobs = run(&fleet, "guest backup-job list --json").stdout;
+        assert!(!jobs.contains("was changed"), "{line}: {jobs}");
+    }
+}
+
+#[test]
+fn status_rechecks_the_files_on_another_node() {
+    let (fleet, hosts) = fleet_with_backup();
+    let status = || {
+        let status = fleet[0].run_cli(&["guest", "backup", "status", "--json"]);
+        status.assert_exit(0).json()["vms"][0].clone()
+    };
+    assert_eq!(status()["last"]["node"], "pve-2");
+    assert_eq!(status()["last"]["protection"], "same_host");
+
+    let backups = std::mem::take(&mut hosts[1].state().backups);
+    assert_eq!(status()["state"], "missing");
+    wait_for_states(&fleet, json!({"db": "missing"}));
+    hosts[1].state().backups = backups;
+    assert_eq!(status()["state"], DONE);
 }

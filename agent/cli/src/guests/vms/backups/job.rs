@@ -153,7 +153,7 @@ async fn show_jobs(jobs: &[BackupJobDetails], client: &Client, console: &mut Con
     }
 
     // The coverage lists each VM with the IDs of the jobs that select it.
-    let coverage = client.call(&GetBackupCoverage {}).await?;
+    let coverage = client.call(&GetBackupCoverage::default()).await?;
     let mut table = Table::new(&[
         "JOB",
         "SCHEDULE",

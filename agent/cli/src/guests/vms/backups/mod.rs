@@ -4,18 +4,20 @@ mod dates;
 pub(crate) mod job;
 pub(crate) mod restore;
 mod selector;
+mod status;
 
 use clap::{Args, Subcommand};
 use peerage_api::ApiError;
 use peerage_api::guests::Guest;
 use peerage_api::guests::backups::{
-    BackUpVm, BackupRef, GetBackupCoverage, ListVmBackups, RemoveVmBackup, VerifyVmBackup, VmBackup,
+    BackUpVm, BackupRef, ListVmBackups, RemoveVmBackup, VerifyVmBackup, VmBackup,
 };
 use peerage_api::guests::snapshots::format_time_ms;
 use peerage_api::guests::vms::VmId;
 
 use self::dates::warn_if_in_future;
 use self::selector::{Choice, Nodes, fetch_backups, select_backup, unique_label};
+use self::status::show_status;
 use crate::completion::{guest_completer, node_completer, object_completer};
 use crate::guests::accepted_job::DetachArgs;
 use crate::guests::batch::{Batch, BatchArgs, JobCost, Submission};
@@ -66,7 +68,7 @@ enum VmBackupCommand {
         #[arg(long, value_name = "NODE", add = node_completer())]
         on: Option<String>,
     },
-    /// Show each VM's backup jobs and its last good backup
+    /// Check that each guest's newest good backup still exists, and show whether it protects the guest
     Status,
     /// Read a backup again, with those that it is based on, and compare their checksums
     Verify(StoredBackupArgs),
@@ -259,33 +261,4 @@ fn format_state(backup: &VmBackup) -> String {
         parts.push(format!("stored on {node}"));
     }
     parts.join("; ")
-}
-
-async fn show_status(client: &Client, console: &mut Console) -> CliResult {
-    let coverage = client.call(&GetBackupCoverage {}).await?;
-    let unknown_nodes = &coverage.missing;
-    if !unknown_nodes.is_empty() {
-        console
-            .warn(format_args!("the VMs of these nodes are unknown: {}", unknown_nodes.join(", ")));
-    }
-    if console.wants_json() {
-        return console.print_json(&coverage);
-    }
-
-    let mut table = Table::new(&["VM", "STATE", "JOBS", "LAST GOOD BACKUP", "PROBLEM"]);
-    for vm in &coverage.vms {
-        let last_backup = match &vm.last {
-            // The first 19 characters of an RFC 3339 time end with the whole seconds.
-            Some(last) => format!("{:.19}Z on {}", last.time, last.storage),
-            None => "none".to_owned(),
-        };
-        table.add_row([
-            format!("{}/{}", vm.node, vm.name).as_str(),
-            vm.state.as_str(),
-            or_unknown(Some(&vm.jobs.join(","))),
-            &last_backup,
-            vm.problem.as_deref().unwrap_or_default(),
-        ]);
-    }
-    console.print_table(&table)
 }

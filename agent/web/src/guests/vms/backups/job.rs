@@ -169,7 +169,7 @@ async fn load_form(view: &View, entries: &Entries, error: Option<&EntryError>) -
     if let Some(denied) = view.render_denied_notice(Privilege::GuestBackup.on(Resource::Root)) {
         return render_page(view, title.trim_end(), &denied, error);
     }
-    let notice = match view.call(GetBackupCoverage {}).await {
+    let notice = match view.call(GetBackupCoverage::default()).await {
         Ok(coverage) => load_notice(view, &coverage).await,
         Err(_) => Markup::default(),
     };

@@ -3,10 +3,11 @@
 //! Each forwards its request to the node that it names, where a worker process reads the storage.
 
 mod coverage;
-pub(crate) mod job_changes;
+mod job_changes;
 mod job_pools;
 mod jobs;
 pub(crate) mod moved;
+mod recheck;
 mod restore;
 mod search;
 

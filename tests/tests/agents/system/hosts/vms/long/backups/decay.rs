@@ -47,7 +47,7 @@ fn status_follows_what_a_restore_or_a_list_has_found() {
     refuses(host, "peerage guest restore san/a b", "its checksum differs");
     prints(host, STATE, "failed none");
     run(host, "peerage guest backup pve-1/a; rm -r /mnt/san/dump/*; peerage guest backup list");
-    prints(host, STATE, "uncovered none");
+    prints(host, STATE, "missing none");
 }
 
 #[test]

@@ -19,7 +19,7 @@ fn job_prunes_only_its_own_and_follows_a_migration() {
     let states = "peerage guest backup status | awk 'NR > 1 { print $2 }' | xargs";
     let run_job = |counts: [usize; 2]| {
         run(second, "peerage guest backup-job run nightly");
-        wait_for(second, states, "uncovered ok ok");
+        wait_for(second, states, "uncovered unprotected unprotected");
         assert_eq!(["a", "b"].map(|it| backups(second, it).len()), counts);
     };
     run_job([1, 2]);
@@ -55,7 +55,7 @@ fn job_prunes_only_its_own_and_follows_a_migration() {
     wait_for(first, "peerage guest backup status", "its checksum differs");
     wait_for(first, "peerage doctor", "has failed or is overdue on pve-2");
     run(second, "peerage guest backup-job set nightly --comment again");
-    wait_for(second, states, "uncovered ok ok");
+    wait_for(second, states, "uncovered unprotected unprotected");
     prints(first, "peerage guest backup verify san/a", "is intact");
 }
 
