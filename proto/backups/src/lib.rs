@@ -4,5 +4,6 @@
 pub mod jobs;
 pub mod kit;
 pub mod lineage;
+pub mod location;
 pub mod pin;
 pub mod schedule;

@@ -5,30 +5,11 @@
 //!
 //! A trial ends without a write. So while one is pending, a pin has two digests, separated by a space.
 
-use std::collections::BTreeMap;
-
-use data_encoding::HEXLOWER;
-use peerage_crdt::{Edit, Field, Path, Replica};
-use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
+use peerage_crdt::{Edit, Path, Replica};
 
 use crate::jobs::BackupJob;
-use crate::schedule::{BackupSchedule, UNPINNED_FIELDS};
-
-/// The [`UNPINNED_FIELDS`] that version 0.4 pins.
-const LEGACY_FIELDS: [&str; 2] = ["keyring", "nodes"];
-
-/// Stored fields only: the defaults may differ between versions.
-type StoredFields = BTreeMap<Field, Value>;
-
-/// Which digest is saved. Both are always accepted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PinForm {
-    /// The one that covers only the location.
-    Current,
-    /// The only one that version 0.4 accepts.
-    Legacy,
-}
+use crate::location::{PinForm, StoredFields, accepts, digest, stored_fields};
+use crate::schedule::BackupSchedule;
 
 /// The backups that the author of a write may redirect.
 pub trait PinAuthority {
@@ -155,29 +136,12 @@ fn apply(fields: &StoredFields, edit: Option<&Edit>) -> StoredFields {
     fields
 }
 
-pub(crate) fn stored_fields(document: &peerage_crdt::Document) -> StoredFields {
-    document.fields().map(|(field, value, _)| (field.clone(), value.clone())).collect()
-}
-
-pub(crate) fn accepts(pin: &str, fields: &StoredFields) -> bool {
-    let digests = [PinForm::Current, PinForm::Legacy].map(|form| digest(fields, form));
-    pin.split(' ').any(|pinned| digests.iter().any(|digest| digest == pinned))
-}
-
-pub(crate) fn digest(fields: &StoredFields, form: PinForm) -> String {
-    let mut hasher = Sha256::new();
-    for (field, value) in fields {
-        let name = field.as_str();
-        let is_legacy = form == PinForm::Legacy && LEGACY_FIELDS.contains(&name);
-        if is_legacy || !UNPINNED_FIELDS.contains(&name) {
-            hasher.update(json!([name, value]).to_string());
-        }
-    }
-    HEXLOWER.encode(&hasher.finalize())
-}
-
 #[cfg(test)]
 mod tests {
+    use data_encoding::HEXLOWER;
+    use serde_json::json;
+    use sha2::{Digest, Sha256};
+
     use super::*;
 
     const ADMINISTRATOR: bool = true;

@@ -9,7 +9,7 @@ use std::time::SystemTime;
 
 use peerage_cluster::roster::Roster;
 use peerage_cluster::secrets::Sealer;
-use peerage_crdt::{Edit, Field, Path, Replica};
+use peerage_crdt::{Edit, Path, Replica};
 use peerage_settings::{
     TYPE, applies_to_node, deserialize_document, effective_fields, system_record,
 };
@@ -21,7 +21,7 @@ use rand::CryptoRng;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::pin::{self, PinForm};
+use crate::location::{self, PinForm, StoredFields};
 
 const SCHEDULE_PATH: &str = "@backup/schedule";
 const LAST_PATH: &str = "@backup/last";
@@ -40,20 +40,6 @@ const RFC3339_SECONDS_BYTES: usize = 19;
 
 /// The length of `2026-01-02T030405`, the time in a file's name.
 const FILE_TIME_BYTES: usize = 17;
-
-/// The fields of a storage that have no influence on where a backup is written.
-pub const UNPINNED_FIELDS: [&str; 10] = [
-    "bwlimit",
-    "comment",
-    "content",
-    "disable",
-    "keyring",
-    "libvirt",
-    "max-protected-backups",
-    "nodes",
-    "password",
-    "prune-backups",
-];
 
 /// When and where backups are made.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,7 +85,7 @@ pub struct BackupStorage {
     pub fields: BTreeMap<String, Value>,
     /// The digest of its location.
     pub location: String,
-    stored_fields: BTreeMap<Field, Value>,
+    stored_fields: StoredFields,
 }
 
 impl BackupSchedule {
@@ -243,14 +229,14 @@ impl BackupStorage {
         if !roster.current().any(|member| applies_to_node(&fields, roster, &member.id)) {
             return Err(StorageError::NoMember { path });
         }
-        let stored_fields = pin::stored_fields(document);
-        let location = pin::digest(&stored_fields, PinForm::Current);
+        let stored_fields = location::stored_fields(document);
+        let location = location::digest(&stored_fields, PinForm::Current);
         Ok(Self { path, fields, location, stored_fields })
     }
 
     /// Returns whether a [pin](crate::pin) accepts the storage as it is.
     pub fn matches(&self, pinned: &str) -> bool {
-        pin::accepts(pinned, &self.stored_fields)
+        location::accepts(pinned, &self.stored_fields)
     }
 
     /// Returns the storage as the helper takes it, or `None` if a secret cannot be decrypted.

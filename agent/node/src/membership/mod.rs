@@ -45,7 +45,7 @@ pub use members::Members;
 use node_meta::NodeMetaHandle;
 use notices::MEMBER_NOTICE_KINDS;
 pub use notices::{name_clash, pending_removal_notice};
-use peerage_backups::pin::PinForm;
+use peerage_backups::location::PinForm;
 use peerage_cluster::roster::Roster;
 use peerage_cluster::wire::Hello;
 use peerage_inventory::Labels;

@@ -7,15 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use peerage_api::guests::backups::{CheckedBackup, Finding};
+use peerage_api::guests::backups::CheckedBackup;
 use peerage_backups::jobs::BackupRecord;
 use peerage_backups::pin::{NoAuthority, repin_edits};
-use peerage_guest::vm::{BackupRef, BackupReport, BackupRequest, VmId, VmOutcome, VmRequest};
+use peerage_guest::vm::{BackupRef, BackupRequest, VmId, VmOutcome, VmRequest};
 use peerage_node::membership::Membership;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{debug, warn};
 
-use super::records::shorten;
+use super::records::check_in_listing;
 use crate::Vms;
 use crate::identity::commit_edits;
 use crate::snapshots::vm_id;
@@ -210,27 +210,6 @@ impl Vms {
             warn!("the state of a VM's backups cannot be saved: {why}");
         }
     }
-}
-
-/// Returns what the `report` of a listing with `vm_filter` shows about a backup, or `None` if the
-/// listing may have skipped its VM.
-pub(super) fn check_in_listing(
-    id: BackupRef,
-    vm_filter: Option<&str>,
-    report: &BackupReport,
-    at_ms: u64,
-) -> Option<CheckedBackup> {
-    let was_requested = vm_filter.is_none_or(|filter| filter == id.uuid.as_str());
-    let is_listed = report.backups.iter().any(|backup| backup.id.uuid == id.uuid);
-    if !is_listed && (report.is_partial || !was_requested) {
-        return None;
-    }
-
-    let mut finding = Finding::in_listing(&id, &report.backups);
-    if let Finding::Lost { damage: Some(damage), .. } = &mut finding {
-        *damage = shorten(damage);
-    }
-    Some(CheckedBackup { id, at_ms, finding })
 }
 
 /// Gives the valid pins of storages the form that suits the members' versions.

@@ -10,7 +10,6 @@ use peerage_guest::vm::{BackupRef, BackupReport, BackupRequest, VmBackup, VmId};
 use peerage_types::id::NodeId;
 use tracing::warn;
 
-use super::checks::check_in_listing;
 use crate::Vms;
 use crate::identity::commit_edits;
 use crate::snapshots::vm_id;
@@ -135,4 +134,25 @@ impl Vms {
 pub(super) fn created_backup(report: &BackupReport) -> Option<&VmBackup> {
     let name = report.created.as_ref()?;
     report.backups.iter().find(|backup| backup.id.backup == *name && backup.problem.is_none())
+}
+
+/// Returns what the `report` of a listing with `vm_filter` shows about a backup, or `None` if the
+/// listing may have skipped its VM.
+pub(super) fn check_in_listing(
+    id: BackupRef,
+    vm_filter: Option<&str>,
+    report: &BackupReport,
+    at_ms: u64,
+) -> Option<CheckedBackup> {
+    let was_requested = vm_filter.is_none_or(|filter| filter == id.uuid.as_str());
+    let is_listed = report.backups.iter().any(|backup| backup.id.uuid == id.uuid);
+    if !is_listed && (report.is_partial || !was_requested) {
+        return None;
+    }
+
+    let mut finding = Finding::in_listing(&id, &report.backups);
+    if let Finding::Lost { damage: Some(damage), .. } = &mut finding {
+        *damage = shorten(damage);
+    }
+    Some(CheckedBackup { id, at_ms, finding })
 }

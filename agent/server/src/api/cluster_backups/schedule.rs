@@ -7,7 +7,8 @@ use peerage_api::ApiResult;
 use peerage_api::cluster_backups::schedule::{
     GetBackupSchedule, RemoveBackupSchedule, ScheduledBackups, SetBackupSchedule, StoredBackup,
 };
-use peerage_backups::pin::{self, PinForm};
+use peerage_backups::location::PinForm;
+use peerage_backups::pin;
 use peerage_backups::schedule::{BackupSchedule, BackupStorage, LastBackup};
 use peerage_base::age;
 use peerage_cluster::roster::Roster;

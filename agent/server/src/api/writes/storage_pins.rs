@@ -1,7 +1,8 @@
 //! Makes the pins of backup jobs and of the cluster's schedule follow a write to their storage.
 
 use peerage_access_proto::Privilege;
-use peerage_backups::pin::{PinAuthority, PinForm, repin_edits};
+use peerage_backups::location::PinForm;
+use peerage_backups::pin::{PinAuthority, repin_edits};
 use peerage_crdt::Replica;
 use peerage_node::replica::Edits;
 

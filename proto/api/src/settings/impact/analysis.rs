@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use peerage_backups::schedule::UNPINNED_FIELDS;
+use peerage_backups::location::UNPINNED_FIELDS;
 use peerage_guest::vm::{BridgeUsage, StorageBackend, StorageUse, VmStorage, VmUsage, VolumeUsage};
 use peerage_network::{Documents, GuestBridge, Host, SECTION as NETWORKS, bridges_of_host};
 use serde::Deserialize as _;
