@@ -224,6 +224,8 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     spawn(agent.clone().run_host_registration());
     let vms = agent.vms();
     spawn(vms.clone().run_recovery());
+    spawn(vms.clone().judge_boot());
+    spawn(vms.clone().run_stale_guard());
     spawn(vms.clone().resume_restarts());
     spawn(vms.clone().protect_images());
     spawn(vms.clone().run_owner_checks());

@@ -6,6 +6,9 @@
 //! VM with the same UUID on an unrelated node does not get it. Deny rules are never deleted, since
 //! they still hide the VM's tasks.
 
+mod restoration;
+mod saved;
+
 use std::collections::BTreeSet;
 
 use peerage_access_proto::{AuditStamp, Grant, Subject};
@@ -19,6 +22,8 @@ use peerage_node::replica::{Edits, TransactionError, Views, WriteFailure};
 use peerage_types::id::{NodeId, PoolId};
 use tracing::warn;
 
+pub use self::restoration::{Restoration, RestoredAs};
+pub use self::saved::{Provenance, SavedIdentity};
 use super::Vms;
 use super::worker::failed;
 
@@ -243,7 +248,7 @@ fn removal_edits(
             && resource_paths.contains(grant.place.as_str())
             && let Some(id) = grant.id
         {
-            edits.push((Subject::Grant(id).path(), Grant::revoke_edit(stamp)));
+            edits.push((Subject::Grant(id).path(), Grant::revoke_with_guest_edit(stamp)));
         }
     }
     for (host, guest) in hosted_guests {

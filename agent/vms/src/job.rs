@@ -17,7 +17,7 @@ use peerage_monitor_proto::tasks::{TaskRecord, warning_line};
 use peerage_types::id::PoolId;
 
 use super::Vms;
-use super::identity::guest_key;
+use super::identity::{Restoration, guest_key};
 use super::sentences::describe_success;
 use super::worker::{failed, into_vm};
 
@@ -34,6 +34,8 @@ pub struct JobExtras {
     pub warnings: Vec<String>,
     /// The pool that a new VM joins.
     pub pool: Option<PoolId>,
+    /// What the guest that a restore creates gets in the replica.
+    pub restoration: Option<Restoration>,
     /// The job's last step.
     pub follow_up: Option<FollowUp>,
 }
@@ -86,14 +88,20 @@ impl Vms {
         self,
         mut request: VmRequest,
         context: VmContext,
-        JobExtras { pool, follow_up, .. }: JobExtras,
+        JobExtras { pool, restoration, follow_up, .. }: JobExtras,
         user: String,
         job: JobContext,
     ) -> Result<Completion<VmResult>, ApiError> {
         let _cause_guard = expected_change(&request)
             .map(|(id, cause)| self.0.guests.expect_change(guest_key(id), cause));
         // A VM joins its pool first, so that it does so even if it cannot start.
-        let starts_later = pool.is_some() && request.take_start();
+        let awaits_identity = restoration.as_ref().is_some_and(Restoration::precedes_start);
+        let starts_later = (pool.is_some() || awaits_identity) && request.take_start();
+        if let Some(restoration) = &restoration {
+            self.begin_restoration(restoration, pool).await?;
+        }
+        // The records under the UUID of a stale original belong to the restored guest.
+        let was_stale = expected_change(&request).is_some_and(|(id, _)| self.is_stale(id));
         let mut vm = match self.run(request.clone(), context, &job).await {
             Ok(outcome) => into_vm(outcome)?,
             Err(error) => {
@@ -105,10 +113,13 @@ impl Vms {
         };
         // Only now is the UUID of a new VM known.
         job.set_subject(task_subject(&vm.id));
+        if let Some(restoration) = restoration {
+            self.finish_restoration(restoration, pool).await?;
+        }
         if let Some(pool) = pool {
             self.join_pool(&vm.id, pool).await?;
         }
-        if let Err(error) = self.record_for_health(&request, vm.id.clone()).await {
+        if !was_stale && let Err(error) = self.record_for_health(&request, vm.id.clone()).await {
             job.report(&format!("the record of restored copies cannot be updated: {error}"));
         }
 
@@ -122,7 +133,7 @@ impl Vms {
             self.0.guests.wait_until_unlisted(&key).await;
             // A removed VM loses its permissions, tags and history. If that fails, the background
             // recovery of unfinished work tries again.
-            if let Err(error) = self.end_identities(vec![key]).await {
+            if !was_stale && let Err(error) = self.end_identities(vec![key]).await {
                 job.report(&error.to_string());
                 self.request_recovery();
             }

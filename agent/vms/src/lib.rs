@@ -33,6 +33,7 @@ use peerage_node::node::Node;
 
 pub use self::dns_servers::DefaultDns;
 pub use self::health::HealthStatus;
+pub use self::identity::{Provenance, Restoration, RestoredAs, SavedIdentity};
 pub use self::import::{ImportJob, Inheritance};
 pub use self::job::{FollowUp, JobExtras};
 use self::migration::WeakVms;

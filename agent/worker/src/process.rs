@@ -24,6 +24,7 @@ use crate::libvirt::Libvirt;
 use crate::new_guest::Disks;
 use crate::operations::release::undo_adoption;
 use crate::operations::{adopt, ballooning, image_privacy, images, observe, upload, usage};
+use crate::reboot::verdict;
 use crate::state::StateDir;
 use crate::storage::drivers::HostDrivers;
 use crate::storage::qemu_img::QemuImgTool;
@@ -122,6 +123,9 @@ pub(crate) fn dispatch(
         VmRequest::ObserveHost => observe::observe_host(worker).map(VmOutcome::Observed),
         VmRequest::AdjustBalloons => {
             Ok(VmOutcome::Balloons { is_at_rest: ballooning::adjust_balloons(worker)? })
+        }
+        VmRequest::JudgeBoot(verdict) => {
+            verdict::store(&worker.state, &verdict).map(VmOutcome::AwaitingVerdict)
         }
         VmRequest::CheckDisks(location) => {
             observe::check_disks(worker, &location).map(VmOutcome::DiskFaults)

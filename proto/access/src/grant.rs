@@ -20,6 +20,9 @@ use super::role::{BuiltInRole, RoleRef};
 pub(super) const GRANT: &str = "grant";
 pub(super) const SUSPENDED: &str = "rests";
 
+/// The key by which a revocation says that the removal of a guest has caused it.
+pub(super) const WITH_GUEST: &str = "with_guest";
+
 /// Maximum length of a grant's comment, in characters.
 pub const REASON_CHARS_MAX: usize = 500;
 
@@ -235,6 +238,14 @@ impl Grant {
     /// Returns the edit that revokes a grant.
     pub fn revoke_edit(stamp: &AuditStamp) -> Edit {
         set_field_edit(REMOVED, stamp.to_json())
+    }
+
+    /// Returns the edit that revokes a grant because its guest was removed. Unlike any other revoked
+    /// grant, it returns when the guest is restored.
+    pub fn revoke_with_guest_edit(stamp: &AuditStamp) -> Edit {
+        let mut stored = stamp.to_json();
+        stored[WITH_GUEST] = true.into();
+        set_field_edit(REMOVED, stored)
     }
 }
 

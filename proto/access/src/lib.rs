@@ -73,6 +73,7 @@ pub use self::rules::decision::{AllowReason, Decision, decide, is_allowed_everyw
 pub use self::rules::inheritance::inherited_grants;
 pub use self::rules::policy::{Host, Policy};
 pub use self::rules::pool_membership::{GuestPools, PoolChange};
+pub use self::rules::saved_rules::{RestoredRules, SavedRule};
 pub use self::rules::ticket::{
     Bearer, COOKIE_NAME, IDLE_MAX, InactiveAccountError, SESSION_LIFETIME_MAX, Ticket, TicketError,
     Times,

@@ -144,7 +144,8 @@ impl Access {
         // it must be restored too.
         let is_grant_on_root = !grant.forbid && grant.place.is_root();
         let ends_default = is_grant_on_root && matches!(to, Grantee::Local(..));
-        if grant.ended && !ends_default {
+        // A backup of the guest can still have a revoked rule on it, and must not bring that back.
+        if grant.ended && !ends_default && grant.place.vm_uuid().is_none() {
             return None;
         }
         // Require the role to exist only for active grants, because the role of a revoked grant

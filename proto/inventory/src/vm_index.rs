@@ -3,6 +3,9 @@
 //! It spares each node from asking all others whether they have one of its VMs. An entry is only a
 //! hint at whom to ask, and changes only when a VM comes or goes. Each entry is a document of its
 //! own, `@vm-node/UUID/NODE` or `@vm-copy/ORIGINAL/COPY`, so concurrent writes never conflict.
+//!
+//! `@vm-stale/UUID/NODE` is more than a hint: it says that the guest was restored as itself while
+//! that node was off, so the original there must not run.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -13,6 +16,7 @@ use peerage_types::id::NodeId;
 
 const NODES: &str = "@vm-node/";
 const COPIES: &str = "@vm-copy/";
+const STALE: &str = "@vm-stale/";
 
 /// Returns the nodes that have listed a VM.
 pub fn nodes_of(replica: &Replica, uuid: &str) -> Vec<NodeId> {
@@ -56,6 +60,32 @@ pub fn unlink_edits(
     is_selected: impl FnMut(&str, &str) -> bool,
 ) -> Vec<(Path, Edit)> {
     removal_edits(replica, COPIES, is_selected)
+}
+
+/// Returns the nodes on which a guest is a stale original.
+pub fn stale_nodes_of(replica: &Replica, uuid: &str) -> Vec<NodeId> {
+    values_of(replica, STALE, uuid)
+}
+
+/// Returns the UUIDs of the stale originals on a node.
+pub fn stale_on<T: FromStr + Ord>(replica: &Replica, node: NodeId) -> BTreeSet<T> {
+    let suffix = format!("/{node}");
+    let entries =
+        replica.documents(STALE).filter_map(|(path, _)| path.as_str().strip_prefix(STALE));
+    entries.filter_map(|entry| entry.strip_suffix(&suffix)?.parse().ok()).collect()
+}
+
+/// Returns the edit that marks the guest on a node as stale.
+pub fn stale_edit(uuid: &str, node: NodeId) -> Option<(Path, Edit)> {
+    entry_edit(STALE, uuid, &node.to_string())
+}
+
+/// Returns the edits after which a guest is no longer stale on `node`, or else on any node.
+pub fn unmark_edits(replica: &Replica, uuid: &str, node: Option<NodeId>) -> Vec<(Path, Edit)> {
+    let node = node.map(|node| node.to_string());
+    removal_edits(replica, STALE, |marked, on| {
+        marked == uuid && node.as_ref().is_none_or(|node| node == on)
+    })
 }
 
 fn values_of<T: FromStr>(replica: &Replica, root: &str, uuid: &str) -> Vec<T> {

@@ -30,6 +30,8 @@ pub enum Domain {
     Cut,
     /// A node's list of its guests (VMs and containers), signed for the nodes that keep a copy.
     Guests,
+    /// The tags, pool and permissions in the backup of a guest, signed by the node that made it.
+    GuestBackup,
     /// A node's resource record.
     Resources,
     /// The copy of a node's recent tasks.
@@ -50,6 +52,7 @@ impl Domain {
             Self::Vitals => b"peerage vitals 1",
             Self::Cut => b"peerage cut    1",
             Self::Guests => b"peerage guests 1",
+            Self::GuestBackup => b"peerage backup 1",
             Self::Resources => b"peerage usage  1",
             Self::Tasks => b"peerage tasks  1",
         }

@@ -22,6 +22,7 @@ const SYSTEMCTL: [&str; 3] = ["systemctl", "--quiet", "--no-ask-password"];
 
 const UNIT: &str = "peerage-vms.service";
 const START_UNIT: &str = "peerage-vms-start.service";
+const START_TEMPLATE: &str = include_str!("../peerage-vms-start.service");
 
 /// While this target of libvirt is active, systemd does not stop any QEMU.
 const GUEST_TARGET: &str = "virt-guest-shutdown.target";
@@ -35,12 +36,31 @@ pub fn install(allowlist_path: &Path) -> io::Result<()> {
     if !is_supported(allowlist_path) {
         return Ok(());
     }
-    write_and_enable(START_UNIT, include_str!("../peerage-vms-start.service"))?;
+    write_and_enable(START_UNIT, START_TEMPLATE)?;
     if write_and_enable(UNIT, include_str!("../peerage-vms.service"))? {
         // During a boot, as in cloud-init, waiting for the start could deadlock.
         systemctl(&["start", "--no-block", UNIT])?;
     }
     Ok(())
+}
+
+/// Brings the unit that starts the guests up to date, if an earlier release has installed the units.
+///
+/// # Errors
+/// The caller is not root, or systemd refuses.
+pub fn update_start_unit() -> io::Result<()> {
+    let directory = Path::new(UNIT_DIR);
+    if is_supported(Path::new(FILE))
+        && directory.join(UNIT).is_file()
+        && fs::read_to_string(directory.join(START_UNIT)).ok() != Some(render(START_TEMPLATE)?)
+    {
+        write_and_enable(START_UNIT, START_TEMPLATE)?;
+    }
+    Ok(())
+}
+
+fn render(template: &str) -> io::Result<String> {
+    Ok(template.replace("@BINARY@", &installed_binary()?.to_string_lossy()))
 }
 
 /// Writes and enables a unit. Does nothing and returns `false` if root has masked it, which makes
@@ -51,7 +71,7 @@ pub(crate) fn write_and_enable(unit: &str, template: &str) -> io::Result<bool> {
         return Ok(false);
     }
 
-    let text = template.replace("@BINARY@", &installed_binary()?.to_string_lossy());
+    let text = render(template)?;
     let previous = fs::read_to_string(&file).ok();
     if previous.as_ref() != Some(&text) {
         Replacement::new(&file).mode(0o644).write(text.as_bytes())?;

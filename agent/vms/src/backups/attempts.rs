@@ -123,6 +123,7 @@ impl Vms {
             verify_days,
         };
         let order = BackupOrder {
+            identity: None,
             vm: key.vm,
             storage: job.storage,
             is_full: false,

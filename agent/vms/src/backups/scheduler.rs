@@ -140,7 +140,10 @@ impl Scheduler<'_> {
 
         let mut local_vms = Vec::new();
         for guest in &inventory.guests {
-            if let Some(vm) = vm_id(guest) {
+            // The record of a stale original belongs to the restored guest.
+            if let Some(vm) = vm_id(guest)
+                && !self.vms.is_stale(&vm)
+            {
                 local_vms.push((guest, vm));
             }
         }

@@ -123,10 +123,11 @@ impl Vms {
     /// Makes a backup, and writes its success or failure to the VM's record.
     async fn back_up(
         self,
-        order: BackupOrder,
+        mut order: BackupOrder,
         requester: Requester,
         job: JobContext,
     ) -> Result<Completion<VmBackup>, ApiError> {
+        order.identity = self.sign_identity(&order.vm).await?;
         if let Some(job_order) = &order.job {
             job.report(&format!("this is a run of the backup job {}", job_order.id));
         }

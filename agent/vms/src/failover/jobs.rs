@@ -196,6 +196,7 @@ impl FailoverWork {
     }
 
     async fn run_as_task(&self) -> Result<(), ApiError> {
+        self.vms.check_not_stale_on(&self.vm.id, &self.vm.node_id).await?;
         let context = self.vms.failover_context().await?;
         let is_takeover = self.vm.due == Some(DueWork::TakeOver);
         // A takeover that still cannot succeed gets no further task, so a dry run comes first.

@@ -16,7 +16,10 @@ use crate::Vms;
 use crate::identity::commit_edits;
 
 /// Maximum number of nodes whose guests are watched.
-const WATCHED_NODES_MAX: usize = 64;
+pub(super) const WATCHED_NODES_MAX: usize = 64;
+
+pub(super) const STALE_MESSAGE: &str =
+    "the guest is stale, because it was restored on another node while its host was off";
 
 /// A VM that conflicts, or may conflict, with a VM of this node.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -104,7 +107,7 @@ pub(super) async fn find_conflicts(
 }
 
 /// Returns whether the inventory has a current list of the engine's guests.
-fn is_listed(inventory: &Inventory, engine: Engine) -> bool {
+pub(super) fn is_listed(inventory: &Inventory, engine: Engine) -> bool {
     let status = inventory.status(Source { engine, user: None });
     status.is_some_and(|status| status.health == Health::Ok && status.known_ms.is_none())
 }
@@ -116,7 +119,10 @@ async fn read_candidates(membership: &Membership, ids: Vec<VmId>) -> BTreeSet<Ca
         for vm in ids {
             let copies: Vec<VmId> = vm_index::copies_of(replica, vm.as_str());
             for other in copies.iter().chain([&vm]) {
-                for node in vm_index::nodes_of(replica, other.as_str()) {
+                // A stale original is reported on its own node.
+                let stale = vm_index::stale_nodes_of(replica, other.as_str());
+                let nodes = vm_index::nodes_of(replica, other.as_str());
+                for node in nodes.into_iter().filter(|node| !stale.contains(node)) {
                     candidates.insert(Candidate { vm: vm.clone(), other: other.clone(), node });
                 }
             }

@@ -5,11 +5,13 @@
 //! raises the notice (`reporter`).
 
 mod ballooning;
+mod boot_verdict;
 mod conflicts;
 mod inspector;
 mod monitor;
 mod reporter;
 mod requests;
+mod stale;
 mod start_gate;
 mod starter;
 mod status;

@@ -10,7 +10,7 @@ use peerage_guests::read_boot_id;
 use peerage_inventory::{Engine, Guest, Health, Inventory, Source, SourceStatus, State};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::conflicts::{Conflict, ConflictReport, find_conflicts, update_index};
+use super::conflicts::{Conflict, ConflictReport, STALE_MESSAGE, find_conflicts, update_index};
 use super::inspector::{Inputs, Inspector};
 use super::reporter::Reporter;
 use super::starter::Starter;
@@ -135,6 +135,9 @@ impl Monitor {
         for conflict in &conflicts {
             outages.supersede(&conflict.vm);
         }
+        for id in guests.keys().filter(|id| self.vms.is_stale(id)) {
+            outages.supersede(id);
+        }
         // The steps above can take seconds, so these requests are read just before a start.
         for guest in self.vms.0.guests.power.take_stop_requests() {
             if let Ok(id) = guest.key.parse() {
@@ -232,6 +235,15 @@ impl Monitor {
         // A migration reports its own problems.
         if guest.is_migrating() {
             return Vec::new();
+        }
+        // Its duplicate and its missed start follow from that, and their remedies would do harm.
+        if self.vms.is_stale(id) {
+            return vec![self.new_problem(
+                id,
+                guest,
+                VmProblemKind::Stale,
+                STALE_MESSAGE.to_owned(),
+            )];
         }
         let will_retry =
             outage == Some(Outage::NotStarted) && self.starter.will_retry(id, &self.inspector);

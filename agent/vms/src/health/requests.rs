@@ -97,19 +97,24 @@ impl Vms {
                 Ok(())
             }
             // The user has chosen whether it starts, so its new disks must not cause a retry.
-            VmRequest::Backup(BackupRequest::Restore(_, options)) if options.in_place => {
+            VmRequest::Backup(
+                BackupRequest::Restore(_, options) | BackupRequest::RestoreFrom(_, options, _),
+            ) if options.in_place => {
                 self.0.guests.power.note_stop_request(guest_key(&id));
                 Ok(())
             }
-            VmRequest::Backup(BackupRequest::Restore(backup, options))
-                if options.network.as_deref() != Some("none") =>
-            {
+            VmRequest::Backup(
+                BackupRequest::Restore(backup, options)
+                | BackupRequest::RestoreFrom(backup, options, _),
+            ) if backup.uuid != id && options.network.as_deref() != Some("none") => {
                 let link = vm_index::link_edit(backup.uuid.as_str(), id.as_str());
                 self.edit_index(move |_| link.into_iter().collect()).await
             }
             VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..) => {
                 self.edit_index(move |replica| {
-                    vm_index::unlink_edits(replica, |_, copy| copy == id.as_str())
+                    let mut edits = vm_index::unlink_edits(replica, |_, copy| copy == id.as_str());
+                    edits.extend(vm_index::unmark_edits(replica, id.as_str(), None));
+                    edits
                 })
                 .await
             }

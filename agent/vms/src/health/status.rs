@@ -1,6 +1,6 @@
 //! What the monitor shares with the API.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_guest::vm::VmId;
 use peerage_guest::vm::health::{VmProblem, VmWarning};
@@ -30,6 +30,8 @@ pub(crate) struct HealthState {
     pub(super) status: watch::Sender<HealthStatus>,
     /// Counts the requests for a check.
     pub(super) requests: watch::Sender<u64>,
+    /// The stale originals of this node.
+    pub(super) stale: watch::Sender<BTreeSet<VmId>>,
 }
 
 impl HealthState {

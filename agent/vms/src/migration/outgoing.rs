@@ -184,6 +184,9 @@ impl Vms {
         } else if guest.is_manageable()
             && let Ok(vm) = guest.id.parse::<VmId>()
         {
+            if let Err(why) = self.check_not_stale(&vm) {
+                return CheckKind::State.failed(why.message).for_any_target().into();
+            }
             self.send_vm(&membership, order, &vm, job, measurements).await
         } else if matches!(guest.engine, Engine::Pve | Engine::Incus) {
             self.check_or_migrate_in_engine(order, &target_name, job).await

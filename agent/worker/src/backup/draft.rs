@@ -62,6 +62,7 @@ impl<'a> Draft<'a> {
             sequence: Some(catalog.next_sequence()),
             bitmap: None,
             guest,
+            identity: self.order.identity.clone(),
             excluded_disks: BTreeSet::new(),
             files: BTreeMap::new(),
         }

@@ -81,6 +81,9 @@ fn list(worker: &Worker, storage: &str, vm: Option<&str>) -> Result<BackupReport
         }
         let repository = Repository::new(worker, storage, id)?;
         match filtered_catalog(&repository, name_filter) {
+            Ok(catalog) if vm == Some(id.as_str()) => {
+                report.backups.extend(catalog.to_api_with_identities(storage, id));
+            }
             Ok(catalog) => report.backups.extend(catalog.to_api(storage, id)),
             // Among several VMs, one with an unreadable directory must not hide the others.
             Err(why) if ids.len() == 1 => return Err(why),

@@ -49,6 +49,10 @@ impl ContainerHost for Containers<'_> {
         rand::random()
     }
 
+    fn new_id(&self) -> Option<&VmId> {
+        self.worker.context.new_id.as_ref()
+    }
+
     fn mac_prefix(&self) -> Option<&str> {
         self.worker.context.mac_prefix.as_deref()
     }

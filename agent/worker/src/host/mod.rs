@@ -126,6 +126,10 @@ impl PlanHost for Host<'_> {
         rand::random()
     }
 
+    fn new_id(&self) -> Option<&VmId> {
+        self.worker.context.new_id.as_ref()
+    }
+
     fn mac_prefix(&self) -> Option<&str> {
         self.worker.context.mac_prefix.as_deref()
     }

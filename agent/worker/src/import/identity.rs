@@ -4,13 +4,13 @@
 //! the cluster.
 
 use peerage_guest::vm::import::ImportOrder;
-use peerage_guest::vm::{Difference, StorageUse, VmId};
-use peerage_vm::spec::{FileRef, VmSpec, Volume};
+use peerage_guest::vm::{Difference, StorageUse};
+use peerage_vm::spec::{FileRef, VmSpec};
 use peerage_vm::{Result, fail_at};
-use tracing::warn;
 
 use crate::backup::repository::ROOT_NAME;
 use crate::operations::create::check_uuid_is_free;
+use crate::operations::reused_uuid::has_volumes_or_warn;
 use crate::records::state_files;
 use crate::storage::{files, locations};
 use crate::worker::Worker;
@@ -21,9 +21,7 @@ pub(super) fn check_unused(worker: &Worker, order: &ImportOrder) -> Result<Vec<D
     let id = &order.id;
     check_uuid_is_free(worker, id, &worker.hypervisor.list()?)?;
     for storage in worker.context.storages.iter().map(|storage| &storage.id) {
-        if locations::disk_volume(worker, storage, id, 0).is_ok()
-            && has_volumes_or_warn(worker, storage, id)
-        {
+        if has_volumes_or_warn(worker, storage, id) {
             fail_at!(
                 "new_uuid",
                 Exists,
@@ -50,26 +48,6 @@ pub(super) fn check_unused(worker: &Worker, order: &ImportOrder) -> Result<Vec<D
         }
     }
     Ok(differences)
-}
-
-/// A storage that fails must not hold up an import to another one. No driver replaces a volume.
-fn has_volumes_or_warn(worker: &Worker, storage: &str, id: &VmId) -> bool {
-    has_volumes(worker, storage, id).unwrap_or_else(|why| {
-        warn!(vm = %id, storage, error = %why, "cannot look for the VM's UUID");
-        worker.channel.warn(format_args!("{storage} may have a VM with the same UUID: {why}"));
-        false
-    })
-}
-
-fn has_volumes(worker: &Worker, storage: &str, id: &VmId) -> Result<bool> {
-    let volume = locations::disk_volume(worker, storage, id, 0)?;
-    match &volume {
-        Volume::File(file) => Ok(!files::list(&file.dir, file.split().0)?.is_empty()),
-        Volume::Logical(_) | Volume::Zvol(_) | Volume::Rbd(_) => {
-            let driver = worker.driver(&volume);
-            Ok(driver.exists()? || driver.read_spec_copy(id)?.is_some())
-        }
-    }
 }
 
 /// libvirt can keep a TPM's state after its domain is gone.

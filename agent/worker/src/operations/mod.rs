@@ -16,6 +16,7 @@ pub(crate) mod observe;
 pub(crate) mod release;
 pub(crate) mod relocate;
 pub(crate) mod remove;
+pub(crate) mod reused_uuid;
 pub(crate) mod snapshot;
 pub(crate) mod upload;
 pub(crate) mod usage;

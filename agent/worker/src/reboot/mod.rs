@@ -4,4 +4,5 @@ pub(crate) mod leases;
 pub(crate) mod paused_vms;
 pub(crate) mod shutdown;
 pub(crate) mod startup;
+pub(crate) mod verdict;
 pub(crate) mod watcher;

@@ -3,7 +3,8 @@
 //! libvirt starts the domains with autostart in no particular order, unless the file [`AUTOSTARTED`]
 //! says that it has done so in this boot (`virDriverShouldAutostart`). If a VM has a start order,
 //! `peerage-vms-start.service` creates that file before libvirt's daemon starts, and then starts all
-//! those domains itself. Otherwise it does nothing. It needs neither the agent nor the helper.
+//! those domains itself. It does the same to leave out the VMs that the agent's [`verdict`] names.
+//! Otherwise it does nothing. It works without the agent and the helper.
 //!
 //! The autostart flag stays libvirt's own, so a host without this unit still starts its VMs.
 
@@ -19,6 +20,7 @@ use peerage_vm::{Result, fail};
 use tracing::{info, warn};
 
 use super::shutdown::{is_shutting_down, startup_of};
+use super::verdict;
 use crate::error::AtPath as _;
 use crate::hypervisor::Hypervisor;
 use crate::libvirt::Libvirt;
@@ -61,9 +63,19 @@ pub(crate) fn is_in_progress(root: &Path) -> bool {
 }
 
 fn hold_autostart(state: &StateDir) -> Result<()> {
+    let verdict = verdict::wait(state)?;
+    for id in verdict.stale.iter().filter(|id| id.is_container()) {
+        // The agent then pauses the container.
+        if let Err(error) = verdict::turn_off_onboot(state, id) {
+            warn!(container = %id, %error, "cannot keep the stale container from starting");
+        }
+    }
+
+    let mut held = verdict.stale.iter().chain(&verdict.running_elsewhere);
+    let holds_vm = held.any(|id| !id.is_container());
     let has_order =
         state.list(RECORD_EXTENSION)?.iter().any(|id| startup_of(state, id).affects_boot());
-    if !has_order || Path::new(AUTOSTARTED).exists() {
+    if !(has_order || holds_vm) || Path::new(AUTOSTARTED).exists() {
         return Ok(());
     }
     // This comes first: libvirt must never be held back without anyone to do its work.
@@ -109,9 +121,14 @@ fn start_all(state: &StateDir) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether a domain starts at boot, and has not run since.
+/// Returns whether a domain starts at boot, may do so, and has not run since.
 fn is_due(libvirt: &Libvirt, id: &VmId) -> bool {
     if start_marks::read(&LocalSystem, id) == StartProgress::Started {
+        return false;
+    }
+    let verdict = verdict::read();
+    if verdict.stale.contains(id) || verdict.running_elsewhere.contains(id) {
+        info!(vm = %id, "leaving the VM off, because it was restored on another node");
         return false;
     }
     // The daemon may be restarting.

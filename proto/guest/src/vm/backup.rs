@@ -104,6 +104,23 @@ pub struct VmBackup {
     /// The name of the node that has it, if that is not the node of the list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored_on: Option<String>,
+    /// What the cluster knew of the guest. Only a worker's list for one UUID has it, and the API
+    /// never shows it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub identity: Option<SignedIdentity>,
+}
+
+/// The tags, pool, permissions and backup jobs of a guest, as its node has signed them for a backup.
+/// A worker stores this without reading it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SignedIdentity {
+    /// The ID of the node, which is its public key.
+    pub signer: String,
+    /// The signed JSON.
+    pub body: String,
+    /// The signature, in hex.
+    pub signature: String,
 }
 
 impl VmBackup {
@@ -186,6 +203,9 @@ pub struct BackupOrder {
     pub is_full: bool,
     /// Whether to freeze the guest's file systems.
     pub freezes: bool,
+    /// What the manifest stores of the guest's identity.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<SignedIdentity>,
     /// The job that it is made for.
     pub job: Option<JobOrder>,
 }
@@ -211,7 +231,8 @@ pub struct JobOrder {
 #[serde(default, deny_unknown_fields)]
 pub struct RestoreOptions {
     /// Whether it replaces the disks and the hardware of its own VM, which must be stopped and on
-    /// this node. Otherwise it becomes a new VM, with its own UUID and MAC addresses.
+    /// this node. Otherwise the VM comes back as itself if it no longer exists, or else as a copy
+    /// with its own UUID and MAC addresses.
     pub in_place: bool,
     /// The name of the new VM. The default is that in the backup.
     pub name: Option<VmName>,

@@ -31,7 +31,7 @@ mod storage;
 
 pub use backup::{
     BackupOrder, BackupOrigin, BackupRef, BackupReport, BackupRequest, Consistency, DiskRestore,
-    JobOrder, RestoreOptions, VmBackup,
+    JobOrder, RestoreOptions, SignedIdentity, VmBackup,
 };
 pub use capabilities::Capabilities;
 pub use details::{
@@ -49,7 +49,9 @@ pub use names::{
     BackupName, ImageName, ImageRef, NameError, SnapshotName, VmId, VmName, is_domain_name,
 };
 pub use options::{CloneOptions, CloudInitOptions, CloudInitSetting, VmChanges, VmOptions};
-pub use protocol::{ExpectedImage, FRAME_BYTES_MAX, VmContext, VmEvent, VmOutcome, VmRequest};
+pub use protocol::{
+    BootVerdict, ExpectedImage, FRAME_BYTES_MAX, VmContext, VmEvent, VmOutcome, VmRequest,
+};
 pub use size::{ByteSize, ParseSizeError};
 pub use startup::{ParseStartupError, Startup};
 pub use storage::{RbdBackend, StorageBackend, StorageUse, VmStorage};

@@ -108,6 +108,7 @@ impl Catalog {
             };
             backups.push(VmBackup {
                 stored_on: None,
+                identity: None,
                 id: BackupRef {
                     storage: storage.to_owned(),
                     uuid: vm.clone(),
@@ -122,6 +123,16 @@ impl Catalog {
                 verified_ms: self.chain_verified_ms(name),
                 problem: self.check(name).err().map(|error| error.message),
             });
+        }
+        backups
+    }
+
+    /// Like [`to_api`](Self::to_api), with the identity that a restore needs.
+    pub fn to_api_with_identities(&self, storage: &str, vm: &VmId) -> Vec<VmBackup> {
+        let mut backups = self.to_api(storage, vm);
+        for backup in &mut backups {
+            backup.identity =
+                self.manifest(&backup.id.backup).and_then(|manifest| manifest.identity.clone());
         }
         backups
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
 
-use peerage_guest::vm::{BackupName, BackupOrigin, VmId};
+use peerage_guest::vm::{BackupName, BackupOrigin, SignedIdentity, VmId};
 use serde::{Deserialize, Serialize};
 
 use crate::container::ContainerSpec;
@@ -30,6 +30,9 @@ pub struct Manifest {
     /// What was backed up.
     #[serde(flatten)]
     pub guest: SavedGuest,
+    /// What the cluster knew of the guest. 0.4 neither writes nor reads it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<SignedIdentity>,
     /// The indexes of the VM's disks that were excluded from backups.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub excluded_disks: BTreeSet<u8>,

@@ -78,18 +78,19 @@ pub fn plan_restore(
         None => parse_name(&defaults.name)?,
     };
     let storage = options.storage.as_ref().unwrap_or(&defaults.root.storage);
-    let id = match current {
-        Some(current) => current.id.clone(),
-        None => VmId::for_container(host.random()),
+    let id = match (current, host.new_id()) {
+        (Some(current), _) => current.id.clone(),
+        (None, Some(id)) if id.is_container() => id.clone(),
+        (None, Some(id)) => fail!(Invalid, "{} is not the UUID of a container", id),
+        (None, None) => VmId::for_container(host.random()),
     };
+    let is_copy = current.is_none() && id != saved.id;
 
     let mut draft = Draft::copy_of(host, saved, id, &name, storage)?;
-    let new_macs = if current.is_some() { NewMacs::No } else { NewMacs::Yes };
+    let new_macs = if is_copy { NewMacs::Yes } else { NewMacs::No };
     draft.inherit_cards(saved, options.network.as_deref(), new_macs)?;
     draft.inherit_host_access(saved, current);
-    if current.is_none()
-        && let Some(original) = host.container(&saved.id)?
-    {
+    if is_copy && let Some(original) = host.container(&saved.id)? {
         // The container that was backed up is still on this host, beside the new one.
         draft.spec.settings = saved.settings.with_login_of(&original.settings);
         draft.make_mounts_read_only();
@@ -99,6 +100,10 @@ pub fn plan_restore(
         draft.spec.onboot = current.onboot && !saved.template;
         draft.spec.startup = current.startup;
         draft.spec.settings = saved.settings.with_login_of(&current.settings);
+    } else if !is_copy {
+        draft.spec.onboot = saved.onboot && !saved.template;
+        draft.spec.startup = saved.startup;
+        draft.spec.protection = saved.protection;
     } else if saved.settings.has_fixed_address() {
         draft.warnings.push(
             "the container keeps the fixed address of its original, so do not run both".to_owned(),

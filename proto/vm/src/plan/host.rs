@@ -20,6 +20,10 @@ pub trait PlanHost {
     fn limits(&self) -> Limits;
     /// Returns random bits.
     fn random(&self) -> u128;
+    /// Returns the UUID that the agent has chosen for a restored guest.
+    fn new_id(&self) -> Option<&VmId> {
+        None
+    }
     /// Returns the start of new MAC addresses.
     fn mac_prefix(&self) -> Option<&str>;
     /// Returns MAC addresses that are known to be unused. A dry run has none.

@@ -49,6 +49,12 @@ pub fn plan_restore(
     let hardware_warnings =
         draft.spec.platform.prepare_restore(host.capabilities(), host.limits())?;
     draft.warnings.extend(hardware_warnings);
+    if current.is_none() && draft.spec.id == saved.id && saved.failover.is_some() {
+        draft.warnings.push(format!(
+            "failover is off: turn it on again with `peerage guest set {name} --failover true`",
+            name = draft.spec.name
+        ));
+    }
     keep_or_reset_firmware(&mut draft, current)?;
 
     let current_disks = current.map(|current| &current.disks[..]).unwrap_or_default();
@@ -108,14 +114,24 @@ fn initial_spec(
     Ok(spec)
 }
 
-/// Returns the saved spec with the UUID, the name and the options of a new VM.
+/// Returns the saved spec with the UUID, the name and the options of a new VM. With the saved UUID,
+/// the VM comes back as itself, and otherwise as a copy.
 fn new_vm_spec(host: &dyn PlanHost, saved: &VmSpec, options: &RestoreOptions) -> Result<VmSpec> {
-    let id = VmId::from_random(host.random());
+    let id = match host.new_id() {
+        Some(id) if id.is_container() => fail!(Invalid, "{id} is not the UUID of a VM"),
+        Some(id) => id.clone(),
+        None => VmId::from_random(host.random()),
+    };
     let name = match &options.name {
         Some(name) => name.to_string(),
         None if is_domain_name(&saved.name) => saved.name.clone(),
         None => fail!(Invalid, "the backup has an invalid name: give the new VM another one"),
     };
+    if id == saved.id {
+        let onboot = saved.onboot && !saved.template;
+        return Ok(VmSpec { name, cd: None, onboot, failover: None, ..saved.clone() });
+    }
+
     let cloud_init = if saved.template {
         // The clones of a template have yet to boot, so they need the whole setup.
         saved.cloud_init.clone()
@@ -284,11 +300,11 @@ fn restore_nics(
     let wants_nics = options.network.as_deref() != Some("none");
     if wants_nics {
         for nic in &saved.nics {
-            restore_nic(draft, nic, current, options)?;
+            restore_nic(draft, nic, saved, current, options)?;
         }
     }
 
-    if current.is_none() && !draft.spec.nics.is_empty() {
+    if current.is_none() && draft.spec.id != saved.id && !draft.spec.nics.is_empty() {
         draft.warnings.push(
             "the VM has new MAC addresses, but the host name and fixed IP addresses of its \
              original: do not run both on one network"
@@ -302,6 +318,7 @@ fn restore_nics(
 fn restore_nic(
     draft: &mut Draft<'_>,
     nic: &Nic,
+    saved: &VmSpec,
     current: Option<&VmSpec>,
     options: &RestoreOptions,
 ) -> Result<()> {
@@ -313,9 +330,9 @@ fn restore_nic(
         return Ok(());
     }
 
-    // A VM that is restored in place keeps the MAC addresses of the backup.
+    // Only a copy gets new MAC addresses.
     let mut restored = nic.clone();
-    if current.is_none() {
+    if current.is_none() && draft.spec.id != saved.id {
         restored.mac = draft.random_mac();
     }
 

@@ -58,7 +58,12 @@ texts! {
         mode: "Restore as", "還原為";
         as_new: "A new VM", "新的虛擬機";
         in_place: "The original VM, in place", "原虛擬機（就地還原）";
-        mode_help: "A new VM gets its own UUID and MAC addresses.", "新的虛擬機會有自己的 UUID 與 MAC 位址。";
+        mode_help: "A restore in place replaces the disks of the original.", "就地還原會取代原虛擬機的磁碟。";
+        becomes_itself: "The original is not listed. Unless a node that is down may still have it, the guest comes back as itself, with its UUID, MAC addresses, tags, pool and permissions.", "清單中沒有原客體。除非離線的節點可能仍持有它，否則客體會以原本的身分還原，保有 UUID、MAC 位址、標籤、資源池與權限。";
+        becomes_copy: "The original still exists, so the result is a copy with its own UUID and MAC addresses. It keeps the deny rules of the original.", "原客體仍然存在，因此還原結果是擁有自己 UUID 與 MAC 位址的副本，並保留原客體的拒絕規則。";
+        owner_is_down: "The node of the original does not answer. The result is a copy, unless you confirm that its host is powered off.", "原客體所在的節點沒有回應。除非您確認其主機已關閉電源，否則還原結果會是副本。";
+        owner_is_off: "The host of the original is powered off: bring the guest back as itself", "原客體的主機已關閉電源：以原本的身分還原客體";
+        force_copy: "Make a copy, even if the original no longer exists", "即使原客體已不存在，仍建立副本";
         restored_name_help: "The name of the new VM, or empty for the name in the backup. For a restore in place, type the VM's own name to confirm that it loses all changes since the backup.", "新虛擬機的名稱；留空則沿用備份中的名稱。就地還原時，請輸入該虛擬機本身的名稱，以確認備份之後的所有變更都會遺失。";
         network: "Network", "網路";
         as_in_backup: "As in the backup", "與備份相同";

@@ -26,6 +26,7 @@ use crate::container::tree::Layout;
 use crate::container::{Containers, Root, check_files};
 use crate::error::{AtPath as _, damaged};
 use crate::new_guest::FinalState;
+use crate::operations::reused_uuid::reclaim_uuid;
 use crate::state::LockMode;
 use crate::storage::decoders::decompress;
 use crate::storage::files;
@@ -95,6 +96,7 @@ pub(super) fn restore(
     source: BackupSource,
 ) -> Result<VmDetails> {
     let containers = Containers::new(worker)?;
+    reclaim_uuid(worker, &id.uuid)?;
     let original = if options.in_place { Some(lock_original(&containers, id)?) } else { None };
     let (saved, stored) = read_backup(worker, id, source)?;
     let current = original.as_ref().map(|(record, _lock)| &record.spec);

@@ -21,6 +21,7 @@ use crate::lease::checks::check_spec;
 use crate::new_guest::FinalState;
 use crate::operations::create::build;
 use crate::operations::remove::check_deletable;
+use crate::operations::reused_uuid::reclaim_uuid;
 use crate::records::state_files::StateFiles;
 use crate::state::{LockMode, Record};
 use crate::storage::space;
@@ -69,6 +70,7 @@ fn restore_with(
     if let Some(request) = &options.disk {
         return restore_disk(worker, options, request, read_backup);
     }
+    reclaim_uuid(worker, &id.uuid)?;
     let locked_vm = if options.in_place { Some(lock_original(worker, id)?) } else { None };
 
     let mode = worker.run_mode();

@@ -163,6 +163,13 @@ on_backup! {
         /// the pool of the original, if the caller may create VMs in it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pub pool: Option<String>,
+        /// Confirms that the host of the original is powered off, so that the guest comes back as
+        /// itself although that host is still a member. It needs `guest.recover` on the original.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub owner_is_off: bool,
+        /// Whether to make a copy with its own UUID, even if the original no longer exists.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub copy: bool,
         /// Whether to only return the plan. The checksums are not compared.
         #[serde(default)]
         pub dry_run: bool,

@@ -28,6 +28,8 @@ pub struct VmProblem {
 pub enum VmProblemKind {
     /// Another node has taken the VM over, so its QEMU here is frozen.
     Frozen,
+    /// The guest was restored as itself while its host was off, so this original is stale.
+    Stale,
     /// Another node has a VM with the same UUID.
     Duplicate,
     /// An error has halted the VM.
@@ -52,6 +54,7 @@ impl VmProblemKind {
     pub fn summary(self) -> &'static str {
         match self {
             Self::Frozen => "a VM is frozen, because another node has taken it over",
+            Self::Stale => "a guest is stale, because it was restored on another node",
             Self::Duplicate => "a guest also exists on another node",
             Self::Halted => "an error has halted a VM",
             Self::Unresponsive => "a VM does not answer",
@@ -69,6 +72,10 @@ impl VmProblemKind {
             Self::Frozen => "move the other guests away, and then reset its host or cut the \
                 power; do not kill QEMU or shut the host down: see `peerage guide recovery`"
                 .to_owned(),
+            Self::Stale => format!(
+                "once you need none of its data, run `peerage guest kill {guest}` and `peerage guest \
+                 remove {guest}`; to keep it instead, remove the restored guest"
+            ),
             Self::Duplicate => "run only the one with the current data, and remove the other with \
                 --keep-disks: see `peerage guide vm-health`"
                 .to_owned(),

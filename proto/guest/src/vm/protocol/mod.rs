@@ -10,7 +10,7 @@ pub(crate) mod image_import;
 pub(crate) mod ownership;
 pub(crate) mod usage;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use peerage_inventory::Kind;
@@ -56,6 +56,10 @@ pub struct VmContext {
     /// Random MAC addresses for new cards, which no known guest or host has.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unused_macs: Vec<String>,
+    /// The UUID of the guest that a restore creates. If it is that of the backup, the guest comes
+    /// back as itself. The default is a random one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub new_id: Option<VmId>,
     /// Whether to check the request and return its plan, without changing anything.
     pub is_dry_run: bool,
     /// The images that a dry run takes to exist, because its job would fetch them first.
@@ -99,6 +103,18 @@ pub struct ExpectedImage {
     pub virtual_size: ByteSize,
 }
 
+/// The guests that a booting host must not start, because they were restored during its outage.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BootVerdict {
+    /// Those that were restored as themselves.
+    pub stale: BTreeSet<VmId>,
+    /// Those of which a restored copy runs on another node.
+    pub running_elsewhere: BTreeSet<VmId>,
+    /// Whether the agent has finished asking its peers.
+    pub is_final: bool,
+}
+
 /// A request to a worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -111,6 +127,9 @@ pub enum VmRequest {
     ObserveHost,
     /// Takes one step of automatic ballooning, and returns [`VmOutcome::Balloons`].
     AdjustBalloons,
+    /// Stores the verdict for this boot, unless it has a final one, and returns
+    /// [`VmOutcome::AwaitingVerdict`]. It touches no engine, since those wait for the verdict.
+    JudgeBoot(BootVerdict),
     /// Returns [`VmOutcome::DiskFaults`] for a location that `ObserveHost` has named. The string
     /// only selects among the disks in the records.
     CheckDisks(String),
@@ -294,6 +313,8 @@ pub enum VmOutcome {
         /// Whether every VM has its full memory, and keeps it.
         is_at_rest: bool,
     },
+    /// The guests that start at boot, unless this boot has a final verdict.
+    AwaitingVerdict(Vec<VmId>),
     /// The disks that are missing or unavailable.
     DiskFaults(Vec<DiskFault>),
     /// The VM as it is now, or as it was before its removal.

@@ -32,6 +32,12 @@ pub struct RestoreVmArgs {
     /// Replace the disks and the hardware of the original, which must be stopped
     #[arg(long)]
     in_place: bool,
+    /// Confirm that the original's host is powered off, so that the guest comes back as itself
+    #[arg(long, conflicts_with_all = ["in_place", "disk", "copy"])]
+    owner_is_off: bool,
+    /// Make a copy with its own UUID and MAC addresses, even if the original no longer exists
+    #[arg(long, conflicts_with_all = ["in_place", "disk"])]
+    copy: bool,
     /// Restore only this disk, such as disk0, as an additional disk of the original, which may be
     /// running
     #[arg(long, value_name = "DISK", conflicts_with_all = ["name", "on", "in_place", "net", "start", "pool"])]
@@ -120,6 +126,8 @@ pub(crate) async fn restore_vm(
         stored_on: selected.stored_on,
         options,
         pool: args.pool,
+        owner_is_off: args.owner_is_off,
+        copy: args.copy,
         dry_run: args.job.dry_run,
     };
     console.print_info(format_args!("using the backup {label}"));

@@ -8,8 +8,9 @@ use axum::extract::{Form, Path};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::ApiResult;
+use peerage_api::guests::ListGuests;
 use peerage_api::guests::backups::{ListVmBackups, RestoreOptions, RestoreVm, VmBackup};
-use peerage_api::guests::vms::{GetVmHost, VmHost};
+use peerage_api::guests::vms::{GetVmHost, VmHost, VmId};
 
 use super::layout::{RestorePage, find_vm};
 use super::list_url;
@@ -44,6 +45,8 @@ async fn submit(
 ) -> Result<Response, EntryError> {
     request.options = parse_options(entries)?;
     request.pool = if request.options.in_place { None } else { entries.text("pool") };
+    request.copy = !request.options.in_place && entries.is_on("copy");
+    request.owner_is_off = !request.options.in_place && entries.is_on("owner_is_off");
     if request.options.in_place {
         // Restore on the node that has the VM now, which need not be the one in the URL.
         if let Some(vm) = find_vm(view, &request.uuid).await? {
@@ -133,11 +136,12 @@ async fn load_form(
         None => backup.to_string(),
     };
     let page = RestorePage::load(view, &node_name, &uuid).await;
+    let outcome = describe_outcome(view, &uuid).await;
     let form = Widgets::render_form(view, entries, error, |widgets| {
         html! {
             form.panel.form #restore method="post" action=(view.current_path()) {
                 header { h2.break { (label) } }
-                (render_fields(widgets, &host, &node_name))
+                (render_fields(widgets, &host, &node_name, outcome))
                 div.foot {
                     button.btn.primary { (labels.restore) }
                     @if uuid.capabilities().has_virtual_hardware {
@@ -153,7 +157,27 @@ async fn load_form(
     page.render(view, labels.restore, &form, error)
 }
 
-fn render_fields(widgets: &Widgets<'_>, host: &VmHost, node: &str) -> Markup {
+/// Returns whether the backup becomes the guest itself or a copy, as far as the list of guests shows.
+async fn describe_outcome(view: &View, uuid: &VmId) -> Option<&'static str> {
+    let labels = &view.messages().vm_backups;
+    let mut originals = view.call(ListGuests::of_manageable_engines()).await.ok()?.all();
+    originals.retain(|guest| guest.key == uuid.as_str());
+    // Only an outdated entry of the list has an age.
+    Some(if originals.iter().any(|guest| guest.age_s.is_none()) {
+        labels.becomes_copy
+    } else if originals.is_empty() {
+        labels.becomes_itself
+    } else {
+        labels.owner_is_down
+    })
+}
+
+fn render_fields(
+    widgets: &Widgets<'_>,
+    host: &VmHost,
+    node: &str,
+    outcome: Option<&str>,
+) -> Markup {
     let view = widgets.view;
     let labels = &view.messages().vm_backups;
     let modes = Choices::blank(labels.as_new).option("true", labels.in_place);
@@ -166,6 +190,9 @@ fn render_fields(widgets: &Widgets<'_>, host: &VmHost, node: &str) -> Markup {
         Choices::blank(labels.as_in_backup).option("none", labels.no_network).names(&host.networks);
     html! {
         div.body.fields.two {
+            @if let Some(outcome) = outcome {
+                div.wide.if-new #outcome { p { (outcome) } }
+            }
             (widgets.field("in_place", labels.mode).help(labels.mode_help).select(&modes))
             (widgets.field("name", view.messages().vms.name)
                 .help(labels.restored_name_help)
@@ -174,6 +201,8 @@ fn render_fields(widgets: &Widgets<'_>, host: &VmHost, node: &str) -> Markup {
             (widgets.field("storage", labels.storage).select(&storages))
             (widgets.field("network", labels.network).select(&networks))
             div.if-new { (widgets.pool_select_with_default(node, view.messages().pools.as_original)) }
+            div.wide.if-new { (widgets.field("owner_is_off", labels.owner_is_off).checkbox()) }
+            div.wide.if-new { (widgets.field("copy", labels.force_copy).checkbox()) }
             div.wide { (widgets.field("start", view.messages().vm_changes.start_restored).checkbox()) }
         }
     }

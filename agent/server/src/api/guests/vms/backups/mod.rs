@@ -8,6 +8,7 @@ mod job_pools;
 mod jobs;
 pub(crate) mod moved;
 mod restore;
+mod restored_identity;
 mod search;
 
 use std::cmp::Reverse;
@@ -62,8 +63,10 @@ impl Serve<BackUpVm> for Agent {
             storage,
             is_full: request.full,
             freezes: !request.no_freeze,
+            identity: None,
             job: None,
         };
+        self.vms.check_not_stale(&order.vm)?;
         // A dry run, so that an order that is refused starts no task.
         self.vms.query_backups(BackupRequest::Create(order.clone())).await?;
         let task = self.vms.start_backup(order, &vm.name, self.caller_label(caller)).await;
@@ -113,6 +116,10 @@ impl Agent {
         let mut list = merge_reports(node, storages, reports);
         let visibility = self.visibility_filter(caller);
         list.backups.retain(|backup| visibility.may_use_backup(backup, Privilege::GuestBackup));
+        // It has permissions, which the caller may not be allowed to read.
+        for backup in &mut list.backups {
+            backup.identity = None;
+        }
         // An empty list must not suggest that there are no backups.
         if lists_all && list.backups.is_empty() && self.has_withheld_backup_storage(caller).await? {
             if list.storages.is_empty() {

@@ -25,18 +25,24 @@ impl Serve<RestoreVm> for Agent {
             return self.ask(caller, other, &request).await;
         }
 
-        let pool = authorize_restore(&self.visibility_filter(caller), &request)?;
+        let visibility = self.visibility_filter(caller);
+        let mut pool = authorize_restore(&visibility, &request)?;
 
-        let RestoreVm { storage, uuid, backup, mut options, dry_run, .. } = request;
+        let RestoreVm { storage, uuid, backup, mut options, dry_run, .. } = request.clone();
         let is_in_place = options.in_place;
         let vm_for_disk = options.disk.as_ref().map(|disk| disk.to.clone());
-        let backup_id =
-            self.find_backup(caller, sender, BackupRef { storage, uuid, backup }).await?.id;
+        let backup = self.find_backup(caller, sender, BackupRef { storage, uuid, backup }).await?;
+        let backup_id = backup.id.clone();
         let sections = [ALL_STORAGES.to_owned(), ALL_NETWORKS.to_owned()];
         let mut planner =
             Planner::new(self, caller, &sections).await?.with_source_storage(&backup_id.storage);
         planner.set_kind(backup_id.uuid.kind());
         planner.apply_deny_rules_of(&backup_id.uuid);
+        // The pool that the guest returns to gives the caller no right to start it.
+        let authorized_pool = pool.map(|id| id.to_string()).unwrap_or_default();
+        if !is_in_place && vm_for_disk.is_none() {
+            self.plan_identity(&visibility, &request, &backup, &mut pool, &mut planner).await?;
+        }
         planner.join_pool(pool);
         if let Some(storage) = &options.storage {
             planner.check_disk_storage(storage).await?;
@@ -71,6 +77,13 @@ impl Serve<RestoreVm> for Agent {
         } else {
             // Only a new VM needs an unused name.
             self.check_vm_name(caller, &plan.name).await?;
+            if plan.onboot && plan.id == backup.id.uuid {
+                let pool = Some(authorized_pool.as_str());
+                let vm = NewVm { kind: plan.id.kind(), node: &self.id(), pool, starts: true };
+                visibility.place_new_vm(vm, None).map_err(|error| {
+                    error.hint("the guest starts at boot; --copy restores a copy that does not")
+                })?;
+            }
             None
         };
 
@@ -103,6 +116,11 @@ fn authorize_restore(
     visibility: &VisibilityFilter,
     request: &RestoreVm,
 ) -> ApiResult<Option<PoolId>> {
+    let changes_guest = request.options.in_place || request.options.disk.is_some();
+    if request.copy && (changes_guest || request.owner_is_off) {
+        let message = "--copy cannot be combined with --in-place, --disk or --owner-is-off";
+        return Err(bad_request(message).at("copy"));
+    }
     if let Some(disk) = &request.options.disk {
         let vm = vm_resource(&request.node, &disk.to);
         visibility.authorize(AUDIT.on(vm))?;

@@ -18,7 +18,7 @@ use peerage_guest::vm::{StorageUse, VmContext, VmRequest};
 use peerage_inventory::Kind;
 use peerage_types::id::PoolId;
 use peerage_vms::sentences::describe_pool;
-use peerage_vms::{FollowUp, JobExtras, VmSettings, vm_error};
+use peerage_vms::{FollowUp, JobExtras, Restoration, VmSettings, vm_error};
 use tokio::sync::OnceCell;
 
 use self::images::ImageFetch;
@@ -55,6 +55,8 @@ pub(super) struct Planner<'a> {
     fetches: Vec<ImageFetch>,
     /// The pool that a new VM joins.
     pool: Option<PoolId>,
+    /// What the guest that a restore creates gets in the replica.
+    pub(super) restoration: Option<Restoration>,
     /// Remarks for the user, such as why a default was chosen.
     pub(super) notes: Vec<String>,
     /// The warnings that only the agent knows of.
@@ -91,6 +93,7 @@ impl<'a> Planner<'a> {
             offer: OnceCell::new(),
             fetches: Vec::new(),
             pool: None,
+            restoration: None,
             notes: Vec::new(),
             warnings: Vec::new(),
         })
@@ -391,7 +394,7 @@ impl<'a> Planner<'a> {
         is_dry_run: bool,
         follow_up: Option<FollowUp>,
     ) -> VmTask {
-        let Self { agent, mut context, notes, mut warnings, fetches, pool, .. } = self;
+        let Self { agent, mut context, notes, mut warnings, fetches, pool, restoration, .. } = self;
         let cards = connected_cards(&request, &plan);
         if !cards.is_empty() {
             warnings.extend(address_warnings(&cards, &plan, &self.settings).await);
@@ -410,7 +413,7 @@ impl<'a> Planner<'a> {
             None
         } else {
             let fetch = |job| agent.clone().fetch_images(fetches, job);
-            let extras = JobExtras { warnings, pool, follow_up };
+            let extras = JobExtras { warnings, pool, restoration, follow_up };
             Some(agent.vms.start_job_after(fetch, request, context, &plan, &user, extras).await)
         };
         VmTask { node, task, plan, notes }
