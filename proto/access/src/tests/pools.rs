@@ -3,7 +3,7 @@
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Edit, Path};
 use peerage_inventory::{Engine, Guest, GuestKey, Kind, State, vm_index};
-use peerage_types::id::{NodeId, PoolId, TokenId};
+use peerage_types::id::{GrantId, NodeId, PoolId, TokenId};
 
 use super::{
     ALICE, NOW_MS, Side, audit_stamp, partition_side, partition_side_with_founder, policy_of,
@@ -12,7 +12,8 @@ use super::{
 use crate::succession::replacement_edits;
 use crate::{
     Access, ApiToken, AuditStamp, AuthMethod, BuiltInRole, Caller, Decision, Grant, Grantee, Pool,
-    Privilege, Resource, Scope, Subject, Token, User, decide, reused_vmid_edits,
+    Privilege, Resource, RestoredRules, SavedRule, Scope, Subject, Token, User, decide,
+    reused_vmid_edits,
 };
 
 const DEV: PoolId = PoolId([0xd1; 16]);
@@ -252,5 +253,84 @@ fn hint_for_a_team_never_covers_other_guests() {
         };
         let hint = refusal.hint();
         assert!(!hint.contains("grant add") || hint.contains("--no-propagate"), "{hint}");
+    }
+}
+
+impl Side {
+    /// Writes the rules of `guest`, which is restored on `node` from a backup of [`vm`].
+    fn restore(
+        &mut self,
+        node: NodeId,
+        guest: &GuestKey,
+        saved: &[SavedRule],
+        pool: Option<PoolId>,
+    ) {
+        let access = Access::of(&self.replica);
+        let rules = RestoredRules {
+            replica: &self.replica,
+            access: &access,
+            original: &vm(),
+            guest,
+            saved,
+            stamp: &AuditStamp { by: node, ..audit_stamp() },
+        };
+        let mut number = self.written.len() as u8;
+        let mut edits = rules.deny_edits(pool, || {
+            number += 1;
+            GrantId([number; 16])
+        });
+        edits.extend(rules.grant_edits());
+        self.write_all(edits);
+    }
+
+    fn revoke_all(&mut self, revoke: fn(&AuditStamp) -> Edit) {
+        for id in Access::of(&self.replica).grants().filter_map(|grant| grant.id) {
+            self.write_edit(Subject::Grant(id).path(), revoke(&audit_stamp()));
+        }
+    }
+}
+
+#[test]
+fn grant_returns_with_its_guest_until_a_user_revokes_it() {
+    let (mut side, [first, second, _]) = cluster();
+    side.add_rule(BuiltInRole::VmUser, &format!("/nodes/pve-1/guests/libvirt/{UUID}"), false);
+    let saved = SavedRule::all_on(&Access::of(&side.replica), first, &vm());
+
+    for _ in 0..3 {
+        side.revoke_all(Grant::revoke_with_guest_edit);
+        assert!(!side.alice_may(Privilege::GuestPower, second));
+        side.restore(second, &vm(), &saved, None);
+        side.restore(second, &vm(), &saved, None);
+        assert!(side.alice_may(Privilege::GuestPower, second));
+        assert_eq!(Access::of(&side.replica).grants().count(), 1);
+    }
+
+    side.revoke_all(Grant::revoke_edit);
+    side.restore(second, &vm(), &saved, None);
+    assert!(!side.alice_may(Privilege::GuestPower, second));
+}
+
+#[test]
+fn copy_keeps_the_deny_rules_of_its_original_and_of_its_pool() {
+    let copy = GuestKey { key: UUID.replace('1', "2"), ..vm() };
+    let own_path = format!("/nodes/pve-1/guests/libvirt/{UUID}");
+    for (path, pool) in [(&*own_path, None), ("/pools/prod", None), ("/pools/prod", Some(DEV))] {
+        let (mut side, [first, second, _]) = cluster();
+        side.move_vm(first, Some(PROD));
+        side.add_rule(BuiltInRole::VmUser, "/", false);
+        side.add_rule(BuiltInRole::VmUser, path, true);
+
+        side.restore(second, &copy, &[], pool);
+        if pool.is_some() {
+            side.write_all(Access::of(&side.replica).move_guest_edits(second, &copy, pool));
+        }
+        let written = side.written.len();
+        side.restore(second, &copy, &[], None);
+        assert_eq!(side.written.len(), written);
+
+        let target =
+            Resource::Guest { node: &second.to_string(), engine: "libvirt", key: &copy.key };
+        let power = Privilege::GuestPower.on(target);
+        assert!(!decide(&policy_of(&side), &user_caller(ALICE), power).allows(), "{path}");
     }
 }

@@ -151,6 +151,21 @@ fn another_network_drops_the_vlan_tag_with_a_warning() {
     assert!(plan.spec.nics[0].tag.is_none() && plan.warnings.concat().contains("VLAN tag 20"));
 }
 
+#[test]
+fn vm_with_the_saved_uuid_keeps_its_addresses_and_its_start_settings() {
+    let mut host = TestHost::new();
+    let saved = VmSpec { protection: true, ..host.spec(json!({"onboot": true})) };
+    let copy = restore(&host, &saved, json!({})).unwrap().spec;
+    assert!(copy.id != saved.id && copy.nics[0].mac != saved.nics[0].mac);
+    assert!(!copy.onboot && !copy.protection);
+
+    host.new_id = Some(saved.id.clone());
+    let Plan { spec, warnings, .. } = restore(&host, &saved, json!({})).unwrap();
+    assert_eq!((&spec.id, &spec.nics), (&saved.id, &saved.nics));
+    assert_eq!(spec.cloud_init, saved.cloud_init);
+    assert!(spec.onboot && spec.protection && !warnings.concat().contains("MAC"));
+}
+
 pub(super) fn restore(host: &TestHost, saved: &VmSpec, options: Value) -> Result<Plan> {
     let chains = saved.disks.iter().map(|disk| (disk.index, disk.chain.clone())).collect();
     let source = RestoreSource { spec: saved, chains: &chains };

@@ -21,6 +21,7 @@ const I440FX: &str = "pc-i440fx-7.2";
 pub(super) struct TestHost {
     pub(super) capabilities: Capabilities,
     pub(super) unused_macs: Vec<String>,
+    pub(super) new_id: Option<VmId>,
     next_random: Cell<u128>,
 }
 
@@ -39,7 +40,7 @@ impl TestHost {
             spice: true,
             ..Capabilities::default()
         };
-        Self { capabilities, unused_macs: Vec::new(), next_random: Cell::new(1) }
+        Self { capabilities, unused_macs: Vec::new(), new_id: None, next_random: Cell::new(1) }
     }
 
     /// Plans a VM with one disk and one card, unless `options` says otherwise.
@@ -73,6 +74,10 @@ impl TestHost {
 }
 
 impl PlanHost for TestHost {
+    fn new_id(&self) -> Option<&VmId> {
+        self.new_id.as_ref()
+    }
+
     fn capabilities(&self) -> &Capabilities {
         &self.capabilities
     }

@@ -27,6 +27,8 @@ struct Whereabouts {
     offline: BTreeSet<NodeId>,
     /// Whether one of those has not been declared down yet.
     has_suspect: bool,
+    /// The nodes that had it, and are no members: they were removed, or belong to a former cluster.
+    gone: BTreeSet<NodeId>,
     /// Whether the guest was not removed, so that the replica has its current tags and pool.
     is_current: bool,
 }
@@ -105,8 +107,10 @@ impl Agent {
         nodes.retain(|node| roster.is_current(&node.id) && !stale.contains(&node.id));
         let listings = self.fetch_guests_of(&nodes).await;
 
-        let is_current = indexed.iter().any(|node| !roster.is_current(node));
-        let mut found = Whereabouts { is_current, ..Whereabouts::default() };
+        let mut found = Whereabouts::default();
+        found.gone.extend(indexed.iter().filter(|node| !roster.is_current(node)));
+        found.is_current = !found.gone.is_empty();
+        found.gone.extend(origin.filter(|node| !roster.is_current(node)));
         for node in nodes {
             let listing = listings.get(&node.id);
             let is_listed = listing.is_some_and(|listing| listing.inventory.guest(&key).is_some());
@@ -140,7 +144,7 @@ impl Agent {
         let policy = &visibility.policy;
         let mut hosts = self.vms.recorded_hosts(id);
         hosts.retain(|host| !policy.roster.is_current(host));
-        hosts.extend(&whereabouts.offline);
+        hosts.extend(whereabouts.offline.iter().chain(&whereabouts.gone));
         hosts.extend(saved.rules.iter().filter_map(|rule| rule.current_node(&policy.access)));
         match provenance {
             Provenance::Member(signer) => hosts.extend([signer]),

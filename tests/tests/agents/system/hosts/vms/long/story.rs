@@ -125,12 +125,12 @@ fn cluster_of_a_release_without_vms_runs_migrates_backs_up_and_restores_a_vm() {
     wait_for_counter(&mut console(&site[0], "pve-3/web"), 2);
     prints(&site[2], "virsh domiflist web", "backend");
 
-    // The original still has what it wrote after the backup.
+    // The original stays off beside its copy, and still has what it wrote after the backup.
     site[1].power_on();
     site[1].wait_booted();
     site.wait_all_alive();
-    wait_for(&site[0], "peerage guest list --on pve-2", "running");
-    wait_for(&site[1], "virsh domstate web", "running");
+    wait_for(&site[1], "peerage doctor", "did not start at boot");
+    run(&site[0], "peerage guest start pve-2/web");
     wait_for_counter(&mut console(&site[0], "pve-2/web"), 3);
 }
 

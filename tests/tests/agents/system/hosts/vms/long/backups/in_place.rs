@@ -43,6 +43,6 @@ fn vm_with_snapshots_and_lost_disks_is_restored() {
 fn name_stands_for_the_vm_that_has_it_now() {
     let Some(site) = backup_site(1) else { return };
     run(&site[0], &format!("peerage guest create pve-1/a {TWO_DISKS}; peerage guest backup pve-1/a
-        peerage guest remove pve-1/a --yes; peerage guest restore san/a; peerage guest backup pve-1/a"));
+        peerage guest remove pve-1/a --yes; peerage guest restore san/a --copy; peerage guest backup pve-1/a"));
     prints(&site[0], RESTORE, "was restored");
 }

@@ -67,9 +67,16 @@ fn each_backup_restores_elsewhere_with_a_prefix_of_the_sequence() {
             run(third, "peerage leave --force --yes; peerage create other
                 peerage storage add own type=dir path=/mnt/own content=images; peerage storage add slow type=dir path=/mnt/slow content=backup");
             wait_for(third, "peerage storage list | grep -cw active", "2");
-            refuses(third, &format!("peerage guest restore {} {name}", label(backup)), "--storage");
+            refuses(
+                third,
+                &format!("peerage guest restore {} {name} --copy", label(backup)),
+                "--storage",
+            );
         }
-        run(third, &format!("peerage guest restore {} {name} {options} --start", label(backup)));
+        run(
+            third,
+            &format!("peerage guest restore {} {name} {options} --copy --start", label(backup)),
+        );
         wait_for_counter(&mut console(third, &format!("pve-3/{name}")), 0);
         assert!(!run(third, &format!("virsh destroy {name}; virsh dumpxml {name}")).contains(&mac));
         counts.push(count_records(&["vda", "vdb"].map(|target| {
