@@ -155,6 +155,8 @@ pub enum Command {
     /// Make encrypted backups to a storage at intervals
     #[command(subcommand)]
     BackupSchedule(cluster_backups::schedule::ScheduleCommand),
+    /// Save the page with which you rebuild the cluster after the loss of all hosts
+    RecoveryKit(cluster_backups::kit::KitArgs),
     /// Manage storages, and show their state and usage
     #[command(subcommand)]
     Storage(objects::ObjectCommand),
@@ -374,6 +376,7 @@ pub async fn run_command(command: Command, client: Client, console: &mut Console
         Command::BackupSchedule(command) => {
             cluster_backups::schedule::run_schedule_command(command, client, console).await
         }
+        Command::RecoveryKit(args) => cluster_backups::kit::save_kit(args, client, console).await,
         Command::Storage(command) => storage::run_storage_command(command, client, console).await,
         Command::Reset(args) => cluster::reset::reset_identity(args, client, console).await,
         Command::Backup(args) => cluster_backups::run_backup(args, client, console).await,

@@ -44,6 +44,8 @@ const NEED_CA_OR_HELPER: &[&str] = &[
     "POST guests/{node}/{engine}/{key}/snapshots/{snapshot}/remove",
     "POST vms/{node}/{uuid}/backup",
     "GET vm-backups",
+    "POST vm-backups/restore-all",
+    "POST backup/recovery-kit/confirm",
     "POST vm-backups/{node}/{storage}/{uuid}/{backup}/verify",
     "POST vm-backups/{node}/{storage}/{uuid}/{backup}/restore",
     "POST vm-backups/{node}/{storage}/{uuid}/{backup}/remove",
@@ -215,7 +217,10 @@ fn setup_commands(route: &str) -> &'static [&'static str] {
         _ if route.contains(" vm-backups") || route.ends_with("/relocate") => {
             &["settings set storage/vault type=dir path=/mnt/vault content=backup --wait all"]
         }
-        "POST backup-schedule" | "POST backup-jobs" | "POST move/{*path}" => {
+        "POST backup-schedule"
+        | "POST backup/recovery-kit"
+        | "POST backup-jobs"
+        | "POST move/{*path}" => {
             &["settings set storage/vault type=dir path=/mnt/vault content=backup"]
         }
         _ if route.contains(" images")

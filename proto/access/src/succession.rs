@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_backups::jobs::retarget_edits;
+use peerage_backups::lineage::FormerMember;
 use peerage_crdt::{Document, Edit, Path, Replica};
 use peerage_inventory::{TAG_RECORDS, VM_HOST_RECORDS, vm_index};
-use peerage_settings::system_record;
+use peerage_settings::{map_node_refs, system_record};
 use peerage_types::id::NodeId;
 
+use crate::approval::{self, Author};
 use crate::{Access, Scope};
 
 /// Returns the edits that give the node `new` the permissions, tags, pools and backup jobs of the
@@ -33,38 +35,81 @@ fn tags_path(node: NodeId) -> Path {
     system_record::path(&format!("{TAG_RECORDS}{node}"))
 }
 
-/// Returns the edits that restore the tags, and the hosts of each VM, from a backup into the new
-/// cluster of `me`, which takes the place of `old_member`.
+/// Returns the edits that restore the tags, the hosts of each VM and the index of VMs from a backup.
 ///
-/// The records keep the old IDs, because a host that joins again can still have its ID.
-pub fn restore_edits(
-    backup: &Replica,
+/// The records keep the old IDs, until [`takeover_edits`] passes them on.
+pub fn restore_edits(backup: &Replica) -> Vec<(Path, Edit)> {
+    let prefixes = [TAG_RECORDS, VM_HOST_RECORDS, vm_index::NODES];
+    let documents = prefixes.into_iter().flat_map(|prefix| backup.documents(prefix));
+    documents.filter_map(|(path, document)| Some((path.clone(), copy_edit(document)?))).collect()
+}
+
+/// Returns the edits with which the new member `new`, called `name`, takes the place of a member of
+/// the cluster that this one was restored from. Returns `None` if no place waits for it.
+pub fn takeover_edits(
+    replica: &Replica,
     access: &Access,
-    old_member: Option<NodeId>,
-    me: NodeId,
-) -> Vec<(Path, Edit)> {
+    new: NodeId,
+    name: &str,
+) -> Option<Vec<(Path, Edit)>> {
+    let (old, member) = FormerMember::vacancy_for(replica, new, name)?;
     let mut edits = BTreeMap::new();
-    for (path, document) in backup.documents(TAG_RECORDS).chain(backup.documents(VM_HOST_RECORDS)) {
-        if let Some(edit) = copy_edit(document) {
-            edits.insert(path.clone(), edit);
+    if old == new {
+        edits.extend(retarget_edits(replica, &member.name, name));
+    } else {
+        edits.extend(replacement_edits(replica, access, old, new));
+        edits.extend(node_list_edits(replica, old, new));
+
+        let old_tags = format!("{TAG_RECORDS}{old}");
+        for (path, document) in replica.documents(&old_tags) {
+            if let Some(guest) = path.as_str().strip_prefix(&old_tags)
+                && let Some(edit) = copy_edit(document)
+            {
+                edits.insert(system_record::path(&format!("{TAG_RECORDS}{new}{guest}")), edit);
+            }
         }
     }
 
-    if let Some(old) = old_member.filter(|old| *old != me) {
-        let mut inherited = vm_host_edits(backup, access, old, me);
-        let old_tags = format!("{TAG_RECORDS}{old}");
-        for (path, edit) in &edits {
-            // `guest` is empty in the path of the node's own tags.
-            if let Some(guest) = path.as_str().strip_prefix(&old_tags) {
-                let path = system_record::path(&format!("{TAG_RECORDS}{me}{guest}"));
-                inherited.push((path, edit.clone()));
+    let record = FormerMember { is_vacant: false, successor: Some(new), ..member };
+    Some(edits.into_iter().chain([record.edit(&old)]).collect())
+}
+
+/// Returns the edits that name `new` in place of `old` in all settings.
+fn node_list_edits(replica: &Replica, old: NodeId, new: NodeId) -> Vec<(Path, Edit)> {
+    let old = old.to_string();
+    let rename = |node: &str| if node == old { new.to_string() } else { node.to_owned() };
+    let author = Author {
+        name: "",
+        can_read_secrets: &|_| true,
+        can_read_secrets_below: &|_| false,
+        supplied: &BTreeSet::new(),
+        is_revert: false,
+    };
+
+    let mut edits = Vec::new();
+    // The empty prefix selects all settings, but no system records.
+    for (path, document) in replica.documents("") {
+        let mut edit = Edit::default();
+        for (field, value, _) in document.fields() {
+            if let Some(renamed) = map_node_refs(path.as_str(), field.as_str(), value, &rename)
+                && renamed != *value
+            {
+                edit.set.insert(field.clone(), renamed);
             }
         }
-        for (path, edit) in inherited {
-            edits.entry(path).or_default().set.extend(edit.set);
+        if edit.set.is_empty() {
+            continue;
         }
+
+        // The nodes can be a destination of secrets. What was approved stays so, and nothing else.
+        let write = [(path.clone(), edit)];
+        if approval::check(replica, path).is_ok() {
+            let approvals = approval::approval_record_edits(replica, &write, author);
+            edits.extend(approvals.unwrap_or_default());
+        }
+        edits.extend(write);
     }
-    edits.into_iter().collect()
+    edits
 }
 
 /// Returns the edits that add `new` to the hosts of the VMs that `old` is known to have hosted.

@@ -5,10 +5,14 @@
 
 use std::collections::BTreeMap;
 
+use peerage_cluster::roster::{Roster, is_same_name};
 use peerage_crdt::{Edit, Path, Replica};
 use peerage_settings::system_record;
 use peerage_types::id::NodeId;
 use serde::{Deserialize, Serialize};
+
+use crate::jobs::BackupJob;
+use crate::schedule::{BackupSchedule, BackupStorage};
 
 const CLUSTERS: &str = "@lineage/cluster/";
 const MEMBERS: &str = "@lineage/member/";
@@ -20,6 +24,14 @@ const FIELD: &str = "record";
 pub struct FormerCluster {
     /// Whether a user has confirmed that it no longer runs.
     pub is_gone: bool,
+    /// Its name.
+    pub name: String,
+    /// When its index of VMs was saved, in milliseconds since 1970. 0 if that is unknown.
+    pub indexed_ms: u64,
+    /// The jobs that resume once it is gone, each with whether its storage's pin was valid.
+    pub paused_jobs: BTreeMap<String, bool>,
+    /// The schedule that resumes once it is gone, with whether its storage's pin was valid.
+    pub paused_schedule: Option<(BackupSchedule, bool)>,
 }
 
 impl FormerCluster {
@@ -36,6 +48,51 @@ impl FormerCluster {
         clusters
     }
 
+    /// Returns the edits that mark all of them as gone, and resume their jobs and their schedule.
+    ///
+    /// A restore encrypts a storage's secrets again, which breaks its pins, so those are renewed.
+    pub fn confirmation_edits(
+        replica: &Replica,
+        roster: &Roster,
+        now_ms: u64,
+    ) -> Vec<(Path, Edit)> {
+        let mut clusters = Vec::from_iter(Self::all(replica));
+        clusters.retain(|(_, cluster)| !cluster.is_gone);
+        // The later cluster's edit of a job or of the schedule replaces that of the earlier one.
+        clusters.sort_by_key(|(_, cluster)| cluster.indexed_ms);
+
+        let jobs = BackupJob::all(replica);
+        let lacks_schedule =
+            BackupSchedule::of(replica).is_none() && BackupSchedule::has_passphrase(replica);
+        let mut edits = Vec::new();
+        for (id, cluster) in clusters {
+            for (job_id, was_pinned) in cluster.paused_jobs {
+                let Some(job) = jobs.get(&job_id).filter(|job| !job.enabled) else { continue };
+                let mut job = BackupJob { enabled: true, since_ms: now_ms, ..job.clone() };
+                if was_pinned
+                    && let Ok(storage) = BackupStorage::find(&job.storage, replica, roster)
+                {
+                    job.location = storage.location;
+                }
+                edits.push(job.edit(&job_id));
+            }
+
+            if lacks_schedule && let Some((mut schedule, was_pinned)) = cluster.paused_schedule {
+                schedule.set_ms = now_ms;
+                if was_pinned
+                    && let Ok(storage) = BackupStorage::find(&schedule.storage, replica, roster)
+                {
+                    schedule.location = storage.location;
+                }
+                edits.push(schedule.edit());
+            }
+
+            let Self { name, indexed_ms, .. } = cluster;
+            edits.push(Self { is_gone: true, name, indexed_ms, ..Self::default() }.edit(&id));
+        }
+        BTreeMap::from_iter(edits).into_iter().collect()
+    }
+
     /// Returns the edit that stores it.
     pub fn edit(&self, id: &str) -> (Path, Edit) {
         system_record::set(system_record::path(&format!("{CLUSTERS}{id}")), FIELD, self)
@@ -50,9 +107,30 @@ pub struct FormerMember {
     pub cluster: String,
     /// Its name.
     pub name: String,
+    /// Whether its settings wait for a host that takes its place.
+    pub is_vacant: bool,
+    /// The node that has taken its place.
+    pub successor: Option<NodeId>,
 }
 
 impl FormerMember {
+    /// Reads all of them, by their IDs.
+    pub fn all(replica: &Replica) -> BTreeMap<NodeId, Self> {
+        let members = replica.documents(MEMBERS).filter_map(|(path, document)| {
+            let id = path.as_str().strip_prefix(MEMBERS)?.parse().ok()?;
+            Some((id, system_record::read(document, FIELD)?))
+        });
+        members.collect()
+    }
+
+    /// Returns the vacant place that a new member takes: the one with its ID, or else with its name.
+    pub fn vacancy_for(replica: &Replica, node: NodeId, name: &str) -> Option<(NodeId, Self)> {
+        let mut members = Self::all(replica);
+        members.retain(|_, member| member.is_vacant);
+        let own = members.remove_entry(&node);
+        own.or_else(|| members.into_iter().find(|(_, member)| is_same_name(&member.name, name)))
+    }
+
     /// Reads the former member with this ID.
     pub fn of(replica: &Replica, id: &NodeId) -> Option<Self> {
         system_record::read(replica.document(&member_path(id))?, FIELD)

@@ -23,7 +23,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-const SCHEDULE_PATH: &str = "@backup/schedule";
+/// The path of the record with the schedule and its passphrase.
+pub const SCHEDULE_PATH: &str = "@backup/schedule";
 const LAST_PATH: &str = "@backup/last";
 
 const SCHEDULE: &str = "schedule";
@@ -120,11 +121,21 @@ impl BackupSchedule {
         mut sealer: Sealer<'_>,
         rng: &mut impl CryptoRng,
     ) -> Vec<(Path, Edit)> {
-        let (path, mut edit) =
-            system_record::set(system_record::path(SCHEDULE_PATH), SCHEDULE, self);
+        let (path, mut edit) = self.edit();
         let field = system_record::field(PASSPHRASE);
         edit.set.insert(field.clone(), sealer.seal(&path, &field, &json!(passphrase), rng));
         sealer.into_new_epoch().into_iter().chain([(path, edit)]).collect()
+    }
+
+    /// Returns whether a passphrase is stored. A restored cluster has one before it has a schedule.
+    pub fn has_passphrase(replica: &Replica) -> bool {
+        let record = replica.document(&system_record::path(SCHEDULE_PATH));
+        record.is_some_and(|record| record.value(PASSPHRASE).is_some())
+    }
+
+    /// Returns the edit that stores the schedule, and keeps the passphrase.
+    pub(crate) fn edit(&self) -> (Path, Edit) {
+        system_record::set(system_record::path(SCHEDULE_PATH), SCHEDULE, self)
     }
 
     /// Returns the edit that removes the schedule.

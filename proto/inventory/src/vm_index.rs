@@ -11,12 +11,21 @@ use peerage_crdt::{Edit, Path, Replica};
 use peerage_settings::system_record;
 use peerage_types::id::NodeId;
 
-const NODES: &str = "@vm-node/";
+/// The path prefix of the entries that name the nodes of VMs.
+pub const NODES: &str = "@vm-node/";
 const COPIES: &str = "@vm-copy/";
 
 /// Returns the nodes that have listed a VM.
 pub fn nodes_of(replica: &Replica, uuid: &str) -> Vec<NodeId> {
     values_of(replica, NODES, uuid)
+}
+
+/// Returns the UUID and the node of each entry.
+pub fn entries(replica: &Replica) -> impl Iterator<Item = (&str, NodeId)> {
+    replica.documents(NODES).filter_map(|(path, _)| {
+        let (uuid, node) = path.as_str().strip_prefix(NODES)?.split_once('/')?;
+        Some((uuid, node.parse().ok()?))
+    })
 }
 
 /// Returns the UUIDs of the VMs that were restored from the backups of `original`.

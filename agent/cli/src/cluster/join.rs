@@ -105,6 +105,9 @@ fn print_joined(joined: &WithVmWarnings<Joined>, console: &mut Console) -> CliRe
     console.print_info(format_args!(
         "{node} joined {datacenter} through {seed}; the cluster now has {members}"
     ));
+    if let Some(former) = &joined.succeeds {
+        console.print_info(format_args!("{node} takes over the settings of the old {former}"));
+    }
     Ok(())
 }
 

@@ -1,5 +1,7 @@
 //! The `peerage backup` command, which saves a node's cluster data to a file.
 
+mod fetch;
+pub(crate) mod kit;
 pub(crate) mod restore;
 pub(crate) mod schedule;
 

@@ -13,6 +13,7 @@ use peerage_api::settings::impact::ListImpact;
 use peerage_api::{ApiError, ErrorCode, Exit};
 
 use super::contents_table;
+use super::fetch::{fetch_backup, read_kit};
 use crate::client::source::BackupInput;
 use crate::output::confirm::declined_error;
 use crate::output::text::{abbreviate_id, format_count};
@@ -22,12 +23,16 @@ use crate::{CliResult, Client, Console};
 /// Create a new cluster from a backup, or restore the backed-up node on this host.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// The backup: a file written by `peerage backup`, a subdirectory of `backup` in an agent's data
-    /// directory, or a data directory of format 0
+    /// The backup: a recovery kit, a file written by `peerage backup`, a subdirectory of `backup` in
+    /// an agent's data directory, or a data directory of format 0
     pub file: PathBuf,
     /// The name of the new cluster [default: the old name]
     #[arg(long)]
     name: Option<String>,
+    /// The name of this node in the new cluster; it takes over the settings of the old node of that
+    /// name [default: its current name]
+    #[arg(long, value_name = "NAME", conflicts_with = "identity")]
+    node_name: Option<String>,
     /// Only show the backup's contents and what would be done
     #[arg(long)]
     pub dry_run: bool,
@@ -50,7 +55,10 @@ pub(crate) async fn restore_cluster(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let backup = BackupInput::open_decrypted(&args.file, args.passphrase_stdin, console)?;
+    let mut backup = BackupInput::open_decrypted(&args.file, args.passphrase_stdin, console)?;
+    if let Some(kit) = read_kit(backup.path()) {
+        backup = fetch_backup(&kit?, client, console).await?;
+    }
     let contents =
         (client.backups()?.look)(backup.path()).map_err(|error| backup.rename_in(error))?;
     if args.dry_run {
@@ -68,7 +76,7 @@ pub(crate) async fn restore_cluster(
             return Err(declined_error().into());
         }
     }
-    let sending = upload_and_restore(backup.path(), args.name, client);
+    let sending = upload_and_restore(backup.path(), args.name, args.node_name, client);
     let restored = console.with_progress("restoring", sending).await?;
     impact::warn(Some(ListImpact::default()), client, console).await;
     if console.wants_json() {
@@ -82,6 +90,9 @@ pub(crate) async fn restore_cluster(
         abbreviate_id(&datacenter.id),
         describe_backup_contents(&restored.backup)
     ));
+    if restored.backup.members.iter().any(|member| member.eq_ignore_ascii_case(node)) {
+        console.print_info(format_args!("{node} takes over the settings of the old {node}"));
+    }
     print_items_not_restored(&restored.backup, console);
     for left in &restored.left_out {
         console.print_info(format_args!("left out: {left}"));
@@ -93,6 +104,14 @@ pub(crate) async fn restore_cluster(
     console.print_info(
         "to add a node: run `peerage invite` here, and paste its output on the new node",
     );
+    console.print_info(
+        "a host that joins under the name of an old member takes over its settings; \
+         `peerage join --name NAME` chooses the name",
+    );
+    console.print_info(
+        "then `peerage guest restore --all STORAGE --owner-is-off` restores the guests, and resumes \
+         the backups",
+    );
     Ok(())
 }
 
@@ -100,6 +119,7 @@ pub(crate) async fn restore_cluster(
 async fn upload_and_restore(
     file: &Path,
     name: Option<String>,
+    node_name: Option<String>,
     client: &Client,
 ) -> Result<peerage_api::cluster_backups::Restored, ApiError> {
     let read_error = |error: std::io::Error| {
@@ -114,7 +134,7 @@ async fn upload_and_restore(
         let next_part = read_part(&from).map_err(read_error)?;
         let text = BASE64.encode(&part);
         if next_part.is_empty() {
-            return client.call(&Restore { part: text, at: offset, name }).await;
+            return client.call(&Restore { part: text, at: offset, name, node_name }).await;
         }
         offset = client.call(&SendBackup { at: offset, part: text }).await?.bytes;
         part = next_part;

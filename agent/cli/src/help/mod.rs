@@ -17,7 +17,10 @@ const GROUPS: [(&str, &[&str]); 8] = [
         &["node", "guest", "pool", "image", "archive", "device", "tree", "top", "links", "who-has"],
     ),
     ("Settings", &["storage", "network", "notification", "settings"]),
-    ("Maintenance", &["updates", "rollout", "failover", "backup", "backup-schedule", "restore"]),
+    (
+        "Maintenance",
+        &["updates", "rollout", "failover", "backup", "backup-schedule", "recovery-kit", "restore"],
+    ),
     ("Diagnosis", &["doctor", "task", "events", "logs"]),
     ("Certificates", &["cert", "acme", "ca"]),
     ("Access", &["ui", "login", "logout", "user", "group", "role", "grant", "token", "realm"]),

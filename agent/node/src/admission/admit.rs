@@ -7,7 +7,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use peerage_access_proto::succession::replacement_edits;
+use peerage_access_proto::succession::{replacement_edits, takeover_edits};
 use peerage_backups::jobs::retarget_edits;
 use peerage_base::log_throttle::KeyedLogThrottle;
 use peerage_base::resolver::Resolver;
@@ -322,6 +322,10 @@ impl<S: AdmissionTransport> Admitter<S> {
                 context.admission_edits(&views.roster, &validated, &attempt, &observed_addresses);
             if let Some(replaced) = validated.replaces {
                 edits.extend(replacement_edits(replica, &views.access, replaced, attempt.joiner));
+            } else if let Some(takeover) =
+                takeover_edits(replica, &views.access, attempt.joiner, validated.name.as_str())
+            {
+                edits.extend(takeover);
             } else if let Some(former) = views.roster.member(&attempt.joiner)
                 && views.roster.holder_of(&former.name).is_none()
             {

@@ -2,7 +2,8 @@
 
 use std::slice;
 
-use peerage_access_proto::AuditStamp;
+use peerage_access_proto::succession::takeover_edits;
+use peerage_access_proto::{Access, AuditStamp};
 use peerage_crdt::{
     COMMIT_BYTES_MAX, DOCUMENT_BYTES_MAX, Edit, Outputs, Path, Replica, WriteError,
 };
@@ -40,7 +41,7 @@ impl Backup {
         now: Now,
     ) -> Result<Import, WriteError> {
         let ClusterRestorePlan { mut edits, left_out } =
-            self.plan(replica.node_id(), name, stamp, self.reseal_secrets(replica));
+            self.plan(replica.node_id(), stamp, self.reseal_secrets(replica));
         let mut import = Import { left_out, ..Import::default() };
         // The documents that are copied with their original changes, instead of written again.
         let mut to_copy = Vec::new();
@@ -73,6 +74,11 @@ impl Backup {
                 Ok(outputs) => import.outputs.extend(outputs),
                 Err(error) => import.rejected.push((path, error)),
             }
+        }
+
+        if let Some(edits) = takeover_edits(replica, &Access::of(replica), replica.node_id(), name)
+        {
+            import.write(replica, &edits, stamp, new_incarnation(), now)?;
         }
         Ok(import)
     }

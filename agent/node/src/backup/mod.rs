@@ -6,6 +6,7 @@
 mod contents;
 mod encryption;
 mod import;
+mod lineage;
 mod restore;
 mod secrets;
 

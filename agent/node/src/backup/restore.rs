@@ -2,12 +2,10 @@
 
 use peerage_access_proto::{Access, AuditStamp, approval, succession};
 use peerage_backups::jobs::BackupJob;
-use peerage_backups::jobs::retarget::retarget_job;
-use peerage_backups::schedule::BackupSchedule;
-use peerage_cluster::roster::{Roster, is_same_name};
+use peerage_backups::schedule::{BackupSchedule, SCHEDULE_PATH};
 use peerage_crdt::{Document, Edit, Path};
 use peerage_inventory::record_keys;
-use peerage_settings::documents_with_nodes;
+use peerage_settings::system_record;
 use peerage_types::id::NodeId;
 use peerage_types::sealing::is_sealed;
 
@@ -31,20 +29,19 @@ impl Backup {
         self.file.format() == 0
     }
 
-    /// Returns the edits that import this backup into the new cluster of node `me`, called `name`.
-    /// The backup's secrets are replaced by `secrets`.
+    /// Returns the edits that import this backup into the new cluster of node `me`. The backup's
+    /// secrets are replaced by `secrets`. What names a member keeps its ID, until a host takes over.
     pub(super) fn plan(
         &self,
         me: NodeId,
-        name: &str,
         audit_stamp: &AuditStamp,
         secrets: ResealedSecrets,
     ) -> ClusterRestorePlan {
-        let old_member = find_matching_old_member(&self.roster, me, name);
+        let members = self.former_members(me);
         let access = Access::plan_restore(
             &self.access,
             &self.roster,
-            |node| (Some(*node) == old_member).then_some(me),
+            |node| members.get(node)?.is_vacant.then_some(*node),
             audit_stamp,
         );
         // The empty prefix selects all settings, but no system records.
@@ -66,7 +63,14 @@ impl Backup {
         edits.extend(approval::export_approval_records(&self.replica, |path, field| {
             secrets.value(path, field).cloned()
         }));
+        // The schedule's passphrase waits in its record for the schedule to resume.
+        let schedule_path = system_record::path(SCHEDULE_PATH);
+        if let Some(set) = secrets.values.get(&schedule_path).cloned() {
+            edits.push((schedule_path, Edit { set: set.into_iter().collect(), ..Edit::default() }));
+        }
         edits.extend(secrets.records);
+        edits.extend(members.iter().map(|(id, member)| member.edit(id)));
+        edits.extend(self.former_clusters().iter().map(|(id, cluster)| cluster.edit(id)));
 
         let conflicts = self.replica.conflicts().filter(|_| !self.restores_conflicts());
         let conflict_notes = conflicts.map(|(path, conflicts)| {
@@ -88,30 +92,17 @@ impl Backup {
         // For the same reason, backup jobs are restored as disabled.
         let jobs = BackupJob::all(&self.replica);
         for (id, job) in &jobs {
-            let mut job = BackupJob { enabled: false, requested_ms: 0, ..job.clone() };
-            if let Some(old) = old_member {
-                job = retarget_job(job, &old.to_string(), &me.to_string());
-                job = retarget_job(job, &self.roster.name_of(&old), name);
-            }
-            edits.push(job.edit(id));
+            edits.push(BackupJob { enabled: false, requested_ms: 0, ..job.clone() }.edit(id));
         }
-        edits.extend(succession::restore_edits(&self.replica, &self.access, old_member, me));
+        edits.extend(succession::restore_edits(&self.replica));
         let job_notes = jobs.iter().filter(|(_, job)| job.enabled).map(|(id, _)| {
             format!("the backup job {id} is disabled; `peerage guest backup-job set {id} --enable` enables it")
-        });
-
-        // The other hosts get new IDs, or have yet to join.
-        let with_other_nodes = documents_with_nodes(&self.replica)
-            .filter(|(_, nodes)| nodes.iter().any(|node| *node != me));
-        let node_notes = with_other_nodes.map(|(path, nodes)| {
-            let names = Vec::from_iter(nodes.iter().map(|node| self.roster.name_of(node))).join(",");
-            format!("the nodes of {path}; when they have joined, run `peerage settings set {path} nodes={names}`")
         });
 
         let mut left_out = access.left_out;
         left_out.extend(conflict_notes);
         left_out.extend(self.missing_secrets());
-        left_out.extend(schedule_note.into_iter().chain(job_notes).chain(node_notes));
+        left_out.extend(schedule_note.into_iter().chain(job_notes));
         ClusterRestorePlan { edits, left_out }
     }
 }
@@ -119,13 +110,4 @@ impl Backup {
 fn edit_setting_all_fields(document: &Document) -> Edit {
     let fields = document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
     Edit { set: fields.collect(), ..Edit::default() }
-}
-
-/// Returns the backup's member that this node takes the place of: the one with its ID, or else the
-/// current one with its name.
-fn find_matching_old_member(roster: &Roster, me: NodeId, name: &str) -> Option<NodeId> {
-    let member = roster
-        .member(&me)
-        .or_else(|| roster.current().find(|member| is_same_name(&member.name, name)))?;
-    Some(member.id)
 }

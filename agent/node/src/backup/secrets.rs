@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use data_encoding::HEXLOWER;
 use peerage_access_proto::{Access, REALM_RECORDS, Subject};
+use peerage_backups::schedule::SCHEDULE_PATH;
 use peerage_certs_proto::{Source, StoredCertificate};
 use peerage_cluster::roster::Roster;
 use peerage_cluster::secrets::Sealer;
@@ -110,6 +111,8 @@ pub(super) fn missing(
                 let name = &access.account(&id)?.name.shown;
                 Some(format!("the TOTP key of {name}; `peerage user totp {name}` sets a new one"))
             }
+            // A restore lists the schedule in any case.
+            _ if path.as_str() == SCHEDULE_PATH => None,
             _ if path.as_str().starts_with(record_keys::RECORDS) => Some(
                 "a key to the TPM states and logins of VMs on shared storages; `peerage guest \
                  recover` names its copy on their hosts"
@@ -136,7 +139,7 @@ None => format!("{path}: the secret {field}; set it again"),
 
 fn sealed_fields(replica: &Replica) -> impl Iterator<Item = (&Path, &Field, &Value)> {
     // The empty prefix selects all settings, but no system records.
-    let documents = ["", USERS, REALM_RECORDS, record_keys::RECORDS]
+    let documents = ["", USERS, REALM_RECORDS, record_keys::RECORDS, SCHEDULE_PATH]
         .into_iter()
         .flat_map(|prefix| replica.documents(prefix));
     documents.flat_map(|(path, document)| {

@@ -9,7 +9,7 @@ use peerage_access_proto::AuditStamp;
 use peerage_api::cluster_backups::BackupContents;
 use peerage_base::age;
 use peerage_base::task::spawn_blocking;
-use peerage_cluster::roster::datacenter_name;
+use peerage_cluster::roster::{NodeName, datacenter_name};
 use peerage_crdt::{Actor, Replica};
 use peerage_host::clock::rfc3339;
 use peerage_store::{
@@ -130,13 +130,15 @@ impl Node {
     }
 
     /// Creates a new cluster with the settings, users, groups, roles and grants of a backup.
-    /// `chunk` is the last piece of the uploaded backup and starts at byte offset `at`.
+    /// `chunk` is the last piece of the uploaded backup and starts at byte offset `at`. `name` is
+    /// that of the cluster, and `node_name` that of this node in it.
     ///
     /// # Errors
     /// [`NodeError`]; the node remains standalone.
     pub async fn restore(
         &self,
         name: Option<&str>,
+        node_name: Option<&str>,
         at: u64,
         chunk: Vec<u8>,
         actor: Actor,
@@ -144,7 +146,12 @@ impl Node {
         let mut transition = self.transition.lock().await;
         let upload = self.append_backup_chunk(&mut transition, at, chunk).await?;
         let folder = self.data_dir()?;
-        let founding = self.found_from_upload(&mut transition, upload, &folder, name, &actor);
+        let own_name = match node_name {
+            Some(name) => name.parse()?,
+            None => self.own_name()?,
+        };
+        let founding =
+            self.found_from_upload(&mut transition, upload, &folder, name, own_name, &actor);
         let (backup, import) = founding.await.inspect_err(|_| forget_received(&folder))?;
 
         // The cluster exists now, so failing to keep the backup file is not fatal.
@@ -175,9 +182,9 @@ impl Node {
         upload: Upload,
         folder: &Path,
         name: Option<&str>,
+        own_name: NodeName,
         actor: &Actor,
     ) -> Result<(BackupContents, Import), NodeError> {
-        let own_name = self.own_name()?;
         let name = name.map(datacenter_name).transpose()?;
         self.finish_pending_archive(transition).await?;
 

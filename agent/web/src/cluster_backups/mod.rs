@@ -1,5 +1,6 @@
 //! The Backup page, with a tab for VMs and one for the configuration, and the download of a backup of the cluster.
 
+mod kit;
 mod schedule;
 
 use axum::extract::rejection::FormRejection;
@@ -15,6 +16,7 @@ use peerage_server::api::Agent;
 use peerage_server::http::file_download_response;
 use serde::Deserialize;
 
+use self::kit::{KitForm, KitReply};
 use self::schedule::ScheduleForm;
 use super::guests::render_backup_panels;
 use super::menu::Page;
@@ -36,6 +38,7 @@ struct BackupForm {
 pub(super) fn routes() -> Router<Agent> {
     Router::new()
         .route(PATH, get(show_vms).post(download_backup))
+        .route(kit::PATH, get(show_configuration).post(submit_kit))
         .route(schedule::PATH, get(show_configuration).post(save_schedule))
 }
 
@@ -45,6 +48,17 @@ async fn save_schedule(view: View, Form(form): Form<ScheduleForm>) -> Response {
     };
     let panels = schedule::render_panels(&view, Some((form, &error))).await;
     with_error_status(Some(&error), render_page(&view, &panels, None))
+}
+
+async fn submit_kit(view: View, Form(form): Form<KitForm>) -> Response {
+    match kit::submit(&view, form).await {
+        Ok(KitReply::File(response)) => response,
+        Ok(KitReply::Panel(panel)) => render_tab(&view, schedule::PATH, &panel),
+        Err(error) => {
+            let panel = kit::render_panel(&view, Some(&error)).await;
+            with_error_status(Some(&error), render_tab(&view, schedule::PATH, &panel))
+        }
+    }
 }
 
 async fn show_vms(view: View) -> Response {
@@ -57,7 +71,11 @@ async fn show_vms(view: View) -> Response {
 }
 
 async fn show_configuration(view: View) -> Response {
-    render_page(&view, &schedule::render_panels(&view, None).await, None)
+    let panels = html! {
+        (schedule::render_panels(&view, None).await)
+        (kit::render_panel(&view, None).await)
+    };
+    render_page(&view, &panels, None)
 }
 
 /// Renders the tab that has this path.

@@ -358,6 +358,9 @@ pub struct Joined {
     /// the seed.
     #[serde(default)]
     pub already: bool,
+    /// In a restored cluster, the name of the former member whose settings this node takes over.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub succeeds: Option<String>,
 }
 
 /// Reconnects to the seeds in Join Information of this node's own cluster. Use it when two sides of

@@ -4,6 +4,7 @@
 //! A backup can exceed the request size limit, so it is uploaded in parts. The last part is sent
 //! with the restore request.
 
+pub mod kit;
 pub mod schedule;
 
 use std::time::Duration;
@@ -136,6 +137,10 @@ pub struct Restore {
     /// The name of the new cluster; `None` keeps the old name.
     #[serde(default)]
     pub name: Option<String>,
+    /// The name of this node in it; `None` keeps its name. The node takes over the settings of the
+    /// backup's member of that name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_name: Option<String>,
 }
 
 impl Operation for Restore {

@@ -107,7 +107,7 @@ fn restore_creates_a_cluster_with_the_same_settings_and_users() {
     assert_ne!(report["datacenter"]["id"], old["id"]);
     assert_eq!(new.documents(), documents);
     let left = report["left_out"].to_string();
-    assert!(left.contains("Operator to user:ada on /nodes/pve-2"), "{report}");
+    assert!(!left.contains("/nodes/pve-2"), "its grant waits for a successor: {report}");
     assert_eq!(report["backup"]["tokens"], json!(["ci"]));
     let names: Vec<Value> = new.members().iter().map(|member| member["name"].clone()).collect();
     assert_eq!(names, ["new-1"], "no member is taken over");

@@ -104,9 +104,7 @@ fn backups_are_pruned_restorable_and_cannot_be_redirected() {
     let restored =
         fresh.run_cli_with_stdin(&["restore", &file, "--passphrase-stdin", "--json"], PASSPHRASE);
     let left_out = restored.assert_exit(0).json()["left_out"].to_string();
-    for text in ["the schedule of backups to vault", "settings set storage/vault nodes=pve-2"] {
-        assert!(left_out.contains(text), "{left_out}");
-    }
+    assert!(left_out.contains("the schedule of backups to vault"), "{left_out}");
     assert_eq!(fresh.client().get("former-nodes").unwrap()[1]["path"], "storage/vault");
     let revealed =
         fresh.run_cli(&["settings", "get", "app/db", "--reveal", "--json"]).assert_exit(0);

@@ -10,6 +10,7 @@ use peerage_api::cluster::node::{
     SettingsSummary, Status, Traffic, UnreachedSeed, Web,
 };
 use peerage_api::{ApiResult, Named};
+use peerage_backups::lineage::FormerMember;
 use peerage_cluster::admission::check::Check;
 use peerage_cluster::invitation::JoinInformation;
 use peerage_host::clock::rfc3339;
@@ -195,7 +196,18 @@ async fn join_cluster(node: &Node, request: Join) -> ApiResult<Joined> {
         }
         Err(error) => return Err(node_error(error)),
     };
+
+    // The seed's edits of a takeover may or may not have arrived yet.
+    let me = node.id();
+    let own_name = node.name();
+    let predecessor = membership.replica.read(move |replica| {
+        let vacancy = FormerMember::vacancy_for(replica, me, &own_name);
+        let mut members = FormerMember::all(replica).into_iter();
+        vacancy.or_else(|| members.find(|(_, member)| member.successor == Some(me)))
+    });
+    let succeeds = predecessor.await.ok().flatten().map(|(_, member)| member.name);
     Ok(Joined {
+        succeeds,
         datacenter: named_cluster(&membership),
         node: Named { name: node.name(), id: node.id().to_string() },
         seed,

@@ -1,5 +1,6 @@
 //! Handlers that back up a running node and create a new cluster from a backup.
 
+mod kit;
 mod schedule;
 
 use std::fs::File;
@@ -109,12 +110,13 @@ impl Serve<SendBackup> for Agent {
 
 impl Serve<Restore> for Agent {
     async fn serve(&self, caller: &Caller, request: Restore) -> ApiResult<Restored> {
-        let Restore { part, at, name } = request;
+        let Restore { part, at, name, node_name } = request;
         let node = self.node.clone();
         let actor = caller.actor();
         let part = decode_backup_part(&part)?;
         run_to_completion(async move {
-            let restored = node.restore(name.as_deref(), at, part, actor).await;
+            let restored =
+                node.restore(name.as_deref(), node_name.as_deref(), at, part, actor).await;
             let restored = restored.map_err(restore_error)?;
             let membership = restored.membership;
             Ok(Restored {

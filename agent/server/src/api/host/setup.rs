@@ -11,6 +11,7 @@ use peerage_api::host::setup::{
 };
 use peerage_api::{ApiError, ApiResult};
 use peerage_apply::HostUnderlay;
+use peerage_backups::lineage::FormerMember;
 use peerage_crdt::Replica;
 use peerage_datacenter::host_setup::{
     Action, Part, Registrant, Registration, RegistrationError, actor, merge_edits, parse_routes,
@@ -39,6 +40,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// up to [`TAKEOVER_SPREAD`], so that they do not all write at once.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(15);
 const TAKEOVER_SPREAD: Duration = Duration::from_millis(200);
+
+/// How many checks a node waits for the settings of the former member whose place it takes.
+const SUCCESSION_CHECKS_MAX: usize = 30;
 
 /// Whether a registration is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -132,6 +136,7 @@ impl Agent {
         let (missing, merges) = read.await.map_err(write_error_to_api)?;
 
         if !missing.is_empty() {
+            wait_for_succession(membership, self.node.name()).await;
             self.register(missing, Mode::Write).await?;
         }
         if merges.is_empty() {
@@ -211,6 +216,19 @@ impl Agent {
         }
         self.host_choice.send_replace(choice);
         Ok(())
+    }
+}
+
+/// Waits for the edits with which a seed puts this node into the documents of its predecessor. A
+/// registration before they arrive would conflict with them.
+async fn wait_for_succession(membership: &Membership, name: String) {
+    for _ in 0..SUCCESSION_CHECKS_MAX {
+        let me = membership.me;
+        let name = name.clone();
+        let read =
+            membership.replica.read(move |replica| FormerMember::vacancy_for(replica, me, &name));
+        let Ok(Some(_)) = read.await else { return };
+        sleep(CHECK_DELAY).await;
     }
 }
 

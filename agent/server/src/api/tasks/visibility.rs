@@ -77,6 +77,9 @@ impl VisibilityFilter {
                 self.can_read_below("network")
             }
             "settings/storage" => self.can_read_below("storage"),
+            _ if task.action == "guest.restore-all" => {
+                self.is_allowed_everywhere(Privilege::GuestAudit) && self.can_read_below("storage")
+            }
             _ if is_about_backups => self.can_read_below("storage"),
             _ => true,
         };

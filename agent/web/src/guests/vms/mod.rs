@@ -74,6 +74,10 @@ pub(super) fn routes() -> Router<Agent> {
             get(backups::restore::show_form).post(backups::restore::restore_vm),
         )
         .route(
+            backups::restore_all::PATH,
+            get(backups::restore_all::show_plan).post(backups::restore_all::restore_all),
+        )
+        .route(
             backups::restore_disk::PATH,
             get(backups::restore_disk::show_form).post(backups::restore_disk::restore_disk),
         )

@@ -5,6 +5,7 @@ pub(crate) mod invitations;
 pub(crate) mod join;
 pub(crate) mod nodes;
 pub(crate) mod reachability;
+pub(crate) mod rebuild;
 pub(crate) mod start;
 
 texts! {

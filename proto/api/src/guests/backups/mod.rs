@@ -3,6 +3,7 @@
 mod coverage;
 mod jobs;
 mod operations;
+pub mod restore_all;
 
 pub use coverage::{
     BACKUP_NOTICE, BackupCoverage, BackupState, GetBackupCoverage, JobFilter, LastVmBackup,

@@ -3,6 +3,7 @@
 mod dates;
 pub(crate) mod job;
 pub(crate) mod restore;
+mod restore_all;
 mod selector;
 
 use clap::{Args, Subcommand};

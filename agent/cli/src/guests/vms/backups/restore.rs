@@ -9,6 +9,7 @@ use peerage_api::guests::vms::VmName;
 use peerage_api::guests::vms::hardware::Bus;
 
 use super::dates::warn_if_in_future;
+use super::restore_all::restore_all;
 use super::selector::{Choice, Nodes, find_existing_vm, select_backup};
 use crate::completion::{
     guest_completer, network_completer, node_completer, node_prefix_completer, object_completer,
@@ -21,8 +22,14 @@ use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Args)]
 pub struct RestoreVmArgs {
-    /// The backup, as STORAGE/VM/TIME, or as STORAGE/VM for the newest
+    /// The backup, as STORAGE/VM/TIME, or as STORAGE/VM for the newest; with --all, the STORAGE
     backup: String,
+    /// Restore each guest on the storage that no node has, after showing the plan
+    #[arg(long, conflicts_with_all = ["name", "on", "in_place", "disk", "storage", "net", "pool", "start"])]
+    all: bool,
+    /// Confirm that the old hosts are off for good: guests that ran start, and backups resume
+    #[arg(long, requires = "all")]
+    owner_is_off: bool,
     /// The new VM, as NAME or NODE/NAME [default: the name in the backup]
     #[arg(conflicts_with = "in_place", add = node_prefix_completer())]
     name: Option<String>,
@@ -72,6 +79,10 @@ pub(crate) async fn restore_vm(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
+    if args.all {
+        let RestoreVmArgs { backup, owner_is_off, confirmation, job, .. } = args;
+        return restore_all(&backup, owner_is_off, confirmation, job, client, console).await;
+    }
     let Destination { mut node, name } = parse_destination(args.name.as_deref(), args.on)?;
     let mut disk_recipient = None;
     if let Some(vm) = &args.to {

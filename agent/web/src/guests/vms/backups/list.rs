@@ -3,11 +3,13 @@
 use axum::extract::{Form, Query};
 use axum::response::Response;
 use maud::html;
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::guests::backups::{ListVmBackups, RemoveVmBackup, VerifyVmBackup, VmBackup};
 use peerage_api::text::url_encoded;
 
 use super::layout::render_page;
 use super::list_url::PATH;
+use super::restore_all;
 use super::table::render_list;
 use crate::access::sign_in::SignInRedirect;
 use crate::guests::vms::job::follow_job_on;
@@ -97,7 +99,12 @@ async fn load_page(view: &View, mut entries: Entries, error: Option<EntryError>)
                         .select(&Choices::from_names(&nodes)))
                     (widgets.field("vm", labels.vm).select(&vms))
                 }
-                div.foot { button.btn { (labels.show) } }
+                div.foot {
+                    button.btn { (labels.show) }
+                    @if view.is_allowed(Privilege::GuestBackup.on(Resource::Root)) {
+                        a.btn #restore-all href=(restore_all::PATH) { (view.messages().rebuild.restore_all) }
+                    }
+                }
             }
             (render_list(view, &list))
         }

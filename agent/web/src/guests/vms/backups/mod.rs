@@ -9,6 +9,7 @@ pub(crate) mod list_url;
 pub(crate) mod overview;
 mod readiness;
 pub(crate) mod restore;
+pub(crate) mod restore_all;
 pub(crate) mod restore_disk;
 pub(crate) mod table;
 

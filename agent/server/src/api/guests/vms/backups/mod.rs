@@ -8,6 +8,7 @@ mod job_pools;
 mod jobs;
 pub(crate) mod moved;
 mod restore;
+mod restore_all;
 mod search;
 
 use std::cmp::Reverse;

@@ -10,4 +10,5 @@ mod killed;
 mod linux;
 mod other_nodes;
 mod pages;
+mod rebuild;
 mod sequence;
