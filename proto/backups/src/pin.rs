@@ -57,7 +57,7 @@ pub fn repin_edits(
         let change = StorageChange::new(replica, &schedule.storage, edits);
         change.repin(&mut repinned.location, form, authority.manages_schedule());
         if repinned != schedule {
-            repins.push(repinned.edit_without_passphrase());
+            repins.push(repinned.edit());
         }
     }
 

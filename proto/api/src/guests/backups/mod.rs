@@ -5,6 +5,7 @@ mod coverage;
 mod jobs;
 mod operations;
 mod protection;
+pub mod restore_all;
 
 pub use checks::{CheckVmBackups, CheckedBackup, Finding, Replacement};
 pub use coverage::{

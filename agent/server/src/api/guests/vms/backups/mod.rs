@@ -10,6 +10,7 @@ pub(crate) mod moved;
 mod recheck;
 mod restore;
 mod restored_identity;
+mod restore_all;
 mod search;
 
 use std::cmp::Reverse;

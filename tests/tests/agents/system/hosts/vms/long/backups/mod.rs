@@ -12,4 +12,5 @@ mod linux;
 mod other_nodes;
 mod pages;
 mod protection;
+mod rebuild;
 mod sequence;
