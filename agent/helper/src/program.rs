@@ -20,10 +20,11 @@ const OUTPUT_BYTES_MAX: u64 = 256 << 20;
 const MESSAGE_CHARS_MAX: usize = 400;
 
 /// Space-separated programs, and their Debian package. For some, the name for dnf follows in parentheses.
-const PACKAGES: [(&str, &str); 13] = [
+const PACKAGES: [(&str, &str); 14] = [
     ("bridge ip", "iproute2"),
     ("ceph mount.ceph rados rbd", "ceph-common"),
     ("dnsmasq", "dnsmasq-base (dnsmasq)"),
+    ("guestfish", "guestfish with libguestfs-xfs (libguestfs)"),
     ("iscsiadm", "open-iscsi (iscsi-initiator-utils)"),
     ("lvchange lvcreate lvextend lvremove lvs vgchange vgs", "lvm2"),
     ("mount.cifs", "cifs-utils"),

@@ -44,6 +44,7 @@ const NEED_CA_OR_HELPER: &[&str] = &[
     "POST guests/{node}/{engine}/{key}/snapshots/{snapshot}/remove",
     "POST vms/{node}/{uuid}/backup",
     "GET vm-backups",
+    "GET vm-backups/{node}/{storage}/{uuid}/{backup}/files",
     "POST vm-backups/{node}/{storage}/{uuid}/{backup}/verify",
     "POST vm-backups/{node}/{storage}/{uuid}/{backup}/restore",
     "POST vm-backups/{node}/{storage}/{uuid}/{backup}/remove",

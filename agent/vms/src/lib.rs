@@ -31,6 +31,7 @@ use peerage_guests::Guests;
 use peerage_monitor::resources::Resources;
 use peerage_node::node::Node;
 
+pub use self::backups::files::BackupFileData;
 pub use self::dns_servers::DefaultDns;
 pub use self::health::HealthStatus;
 pub use self::import::{ImportJob, Inheritance};
@@ -51,6 +52,7 @@ struct Shared {
     guests: Guests,
     resources: Resources,
     failover: failover::FailoverState,
+    file_readers: backups::files::FileReaders,
     health: health::HealthState,
     query_limits: worker::QueryLimits,
     recovery: recovery::RecoveryState,
@@ -66,6 +68,7 @@ impl Vms {
             guests,
             resources,
             failover: failover::FailoverState::default(),
+            file_readers: backups::files::FileReaders::default(),
             health: health::HealthState::default(),
             query_limits: worker::QueryLimits::default(),
             recovery: recovery::RecoveryState::default(),

@@ -50,6 +50,11 @@ pub enum Control {
         /// Whether it gives root on the host, and so depends on the privilege `node.shell`.
         host_access: bool,
     },
+    /// A download begins.
+    File {
+        /// The size of a file, in bytes. The tar archive of a folder has none.
+        size: Option<u64>,
+    },
     /// The client's terminal has a new size.
     Resize(TerminalSize),
     /// The client's input has ended.

@@ -98,6 +98,7 @@ macro_rules! operations {
             $crate::guests::backups::ListVmBackups,
             $crate::guests::backups::GetBackupCoverage,
             $crate::guests::backups::VerifyVmBackup,
+            $crate::guests::backups::files::ListBackupFiles,
             $crate::guests::backups::RestoreVm,
             $crate::guests::backups::RemoveVmBackup,
             $crate::guests::backups::ListBackupJobs,
@@ -251,6 +252,7 @@ are_in_table!(
     crate::guests::consoles::OpenGuestConsole,
     crate::guests::consoles::OpenNodeShell,
     crate::guests::images::SendImage,
+    crate::guests::backups::files::DownloadBackupFile,
     crate::guests::images::UploadImage,
     crate::guests::archives::UploadArchive,
     crate::guests::import::UploadVm

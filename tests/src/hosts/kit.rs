@@ -26,6 +26,10 @@ const MANAGERS_IMAGE: &str = "PEERAGE_MANAGERS_IMAGE";
 /// `.ci/fixtures`).
 const CEPH_IMAGE: &str = "PEERAGE_CEPH_IMAGE";
 
+/// Environment variable with the path of the host image that has the engines and guestfish (see
+/// `.ci/fixtures`).
+const GUESTFS_IMAGE: &str = "PEERAGE_GUESTFS_IMAGE";
+
 /// Environment variable with the path of the host image that has Debian 13 and Incus (see
 /// `.ci/fixtures`).
 const INCUS_IMAGE: &str = "PEERAGE_INCUS_IMAGE";
@@ -62,6 +66,11 @@ impl HostKit {
     /// Like [`with_engines`](Self::with_engines), for hosts that also have Ceph's daemons and clients.
     pub fn with_ceph() -> Option<Self> {
         Some(Self { has_engines: true, ..Self::detect_image(CEPH_IMAGE)? })
+    }
+
+    /// Like [`with_engines`](Self::with_engines), for hosts that also have guestfish.
+    pub fn with_guestfish() -> Option<Self> {
+        Some(Self { has_engines: true, ..Self::detect_image(GUESTFS_IMAGE)? })
     }
 
     /// Like [`with_engines`](Self::with_engines), for hosts whose LXD can use their bridges.

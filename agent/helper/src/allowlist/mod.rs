@@ -302,6 +302,10 @@ impl Allowlist {
         if (request.begins_migration() || request.transfers_backup()) && self.migration.is_none() {
             return Err(GuestError::NotAllowed(MIGRATION_REMEDY.to_owned()));
         }
+        if request.browses_backup() && self.migration.is_none() {
+            let remedy = "the host does not let the files of a backup leave it: run `peerage helper allow migration` there as root";
+            return Err(GuestError::NotAllowed(remedy.to_owned()));
+        }
         if matches!(request, VmRequest::Backup(_)) && self.backups.is_none() {
             let remedy = "the host does not allow backups of VMs: run `peerage helper allow backups` there as root";
             return Err(GuestError::NotAllowed(remedy.to_owned()));

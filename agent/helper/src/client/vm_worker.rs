@@ -44,6 +44,7 @@ impl HelperClient {
     ) -> Result<(VmEvents, VmInput), VmError> {
         let capability = match request {
             _ if request.transfers_backup() => "vms backups migration",
+            _ if request.browses_backup() => "vms backups migration",
             VmRequest::Backup(_) => "vms backups",
             _ if request.begins_migration() => "vms migration",
             _ if request.guest_kind() == Some(Kind::Container) => "containers",

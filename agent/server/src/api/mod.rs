@@ -45,6 +45,7 @@ pub use calls::{Calls, OtherNode, Target};
 pub use change_notify::ChangeWatcher;
 pub(crate) use duplex::{DuplexClient, DuplexReply};
 pub use failure::{backup_error, node_error};
+pub use guests::BackupDownload;
 pub use lazy::{Lazy, List};
 pub use node_lookup::NodeOutline;
 pub use peerage_node::feed::FeedEvent;

@@ -11,6 +11,7 @@ use axum::routing::{MethodFilter, get, on};
 use futures_util::future::BoxFuture;
 use peerage_access_proto::Privilege;
 use peerage_api::guests::archives::UploadArchive;
+use peerage_api::guests::backups::files::DownloadBackupFile;
 use peerage_api::guests::consoles::{OpenGuestConsole, OpenNodeShell};
 use peerage_api::guests::images::{SendImage, UploadImage};
 use peerage_api::guests::import::UploadVm;
@@ -71,6 +72,7 @@ pub fn router(agent: Agent, pages: Router, shutdown: CancellationToken) -> Route
     router = duplex.add::<UploadArchive>(router);
     router = duplex.add::<UploadVm>(router);
     router = duplex.add::<SendImage>(router);
+    router = duplex.add::<DownloadBackupFile>(router);
     router = duplex.add_resumption(router);
     let router = router
         .fallback(path_not_found_response)

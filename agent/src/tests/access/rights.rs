@@ -141,6 +141,7 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("POST", "vms/{node}/{uuid}/backup", "guest.backup", "/nodes/x/guests/x"),
     ("GET", "vm-backups", "guest.backup", "any"),
     ("POST", "vm-backups/{node}/{storage}/{uuid}/{backup}/verify", "guest.backup", "any"),
+    ("GET", "vm-backups/{node}/{storage}/{uuid}/{backup}/files", "guest.backup", "any"),
     ("POST", "vm-backups/{node}/{storage}/{uuid}/{backup}/restore", "guest.backup", "any"),
     ("POST", "vm-backups/{node}/{storage}/{uuid}/{backup}/remove", "guest.backup", "any"),
     ("GET", "vm-backups/coverage", "guest.audit", "any"),

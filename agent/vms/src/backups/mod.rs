@@ -1,6 +1,7 @@
 //! The backups of VMs: their tasks, the replicated record of each VM, and the scheduler of jobs.
 
 mod attempts;
+pub(crate) mod files;
 mod jobs;
 mod readiness;
 mod records;

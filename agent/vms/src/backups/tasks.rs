@@ -265,7 +265,10 @@ impl Vms {
 
     /// Returns the worker's context for a request. Only a new backup needs an active storage: a
     /// storage that is full or read-only still has its backups.
-    async fn backup_context(&self, request: &BackupRequest) -> Result<VmContext, ApiError> {
+    pub(super) async fn backup_context(
+        &self,
+        request: &BackupRequest,
+    ) -> Result<VmContext, ApiError> {
         let id = request.storage();
         let settings = self.settled(&[format!("storage/{id}")]).await?;
         let allows_inactive = !matches!(request, BackupRequest::Create(_));

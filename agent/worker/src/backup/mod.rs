@@ -53,6 +53,7 @@ mod contents;
 mod copy;
 mod create;
 mod draft;
+mod files;
 mod maintenance;
 mod nbd;
 mod remote;

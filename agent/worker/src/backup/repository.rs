@@ -121,6 +121,11 @@ impl Repository {
         }
     }
 
+    /// Lets other tasks delete backups again.
+    pub(super) fn unlock(&mut self) {
+        self.lock = None;
+    }
+
     fn lock_shared(&self, flags: OFlags) -> Result<File> {
         let file = self.open_lock(flags)?;
         file.lock_shared().at(self.vm_dir.path())?;

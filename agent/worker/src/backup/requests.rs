@@ -41,6 +41,9 @@ pub(crate) fn serve(
         BackupRequest::Send(id) => {
             contents.send(worker, &id, &frames).map(|()| BackupReport::default())
         }
+        BackupRequest::Browse(id) => {
+            super::files::browse(worker, &id, &frames).map(|()| BackupReport::default())
+        }
         BackupRequest::List(storage, vm) => list(worker, &storage, vm.as_deref()),
         BackupRequest::Create(order) => create(worker, contents, &order),
         BackupRequest::Verify(id) => {

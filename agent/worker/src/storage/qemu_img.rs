@@ -237,6 +237,14 @@ impl QemuImg {
         self.run(&arguments).map(drop)
     }
 
+    /// Exports a disk read-only to one client after another, until the worker is cancelled.
+    pub(crate) fn export_until_cancelled(mut self, layers: &[Layer], socket: &str) -> Result<()> {
+        let image = self.pass_chain(layers, FileAccess::ReadOnly)?;
+        self.copy_bytes = NonZeroU64::new(layers[0].size.0);
+        self.use_qemu_nbd(socket);
+        self.run(&["--read-only", "--persistent", "--socket", socket, &image]).map(drop)
+    }
+
     /// Selects qemu-nbd as the program, and lets it create `socket`.
     fn use_qemu_nbd(&mut self, socket: &str) {
         if let Some(dir) = Path::new(socket).parent() {

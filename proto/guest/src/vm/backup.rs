@@ -130,6 +130,8 @@ pub enum BackupRequest {
     Create(BackupOrder),
     /// Reads a backup again, together with the backups that it is based on.
     Verify(BackupRef),
+    /// Opens a backup, and answers each [`FileQuery`](super::files::FileQuery) about its files.
+    Browse(BackupRef),
     /// Deletes a backup that no other backup is based on.
     Remove(BackupRef),
     /// Restores a backup, and returns the VM instead of a [`BackupReport`].
@@ -155,6 +157,7 @@ impl BackupRequest {
             Self::List(..) => None,
             Self::Create(order) => Some(&order.vm),
             Self::Verify(id)
+            | Self::Browse(id)
             | Self::Remove(id)
             | Self::Restore(id, _)
             | Self::RestoreFrom(id, ..)
@@ -167,6 +170,7 @@ impl BackupRequest {
         match self {
             Self::List(storage, _) | Self::Create(BackupOrder { storage, .. }) => storage,
             Self::Verify(id)
+            | Self::Browse(id)
             | Self::Remove(id)
             | Self::Restore(id, _)
             | Self::RestoreFrom(id, ..)

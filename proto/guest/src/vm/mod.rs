@@ -14,6 +14,7 @@ mod difference;
 mod error;
 pub mod failover;
 pub mod fields;
+pub mod files;
 pub mod hardware;
 pub mod health;
 pub mod import;

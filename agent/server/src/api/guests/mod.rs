@@ -15,3 +15,5 @@ mod tags;
 mod tree;
 mod vm_redaction;
 mod vms;
+
+pub use self::vms::backups::files::BackupDownload;

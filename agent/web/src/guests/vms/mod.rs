@@ -77,6 +77,8 @@ pub(super) fn routes() -> Router<Agent> {
             backups::restore_disk::PATH,
             get(backups::restore_disk::show_form).post(backups::restore_disk::restore_disk),
         )
+        .route(backups::files::PATH, get(backups::files::show_files))
+        .route(backups::files::DOWNLOAD_PATH, get(backups::files::download))
         .route(backups::job::PATH, get(backups::job::show_form).post(backups::job::change_job))
 }
 

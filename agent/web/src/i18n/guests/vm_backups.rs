@@ -53,6 +53,13 @@ texts! {
         in_future: "Dated in the future", "日期在未來";
         out_of_order: "Not the latest backup", "不是最新的備份";
         damaged: "Damaged", "已損毀";
+        files: "Files", "檔案";
+        modified: "Modified", "修改時間";
+        download: "Download", "下載";
+        download_folder: "Download as tar", "下載為 tar 檔";
+        empty_folder: "This folder is empty.", "此資料夾是空的。";
+        listing_is_cut: "This folder has more files.", "此資料夾還有更多檔案。";
+        next_files: "Next page", "下一頁";
         verify: "Verify", "驗證";
         restore: "Restore", "還原";
         mode: "Restore as", "還原為";

@@ -1,6 +1,7 @@
 //! The API operations on the backups of VMs, and on the jobs that make them.
 
 mod coverage;
+pub mod files;
 mod jobs;
 mod operations;
 

@@ -24,6 +24,7 @@ use super::backup::{BackupReport, BackupRequest};
 use super::details::{Image, ImageFormat, VmDetails, VmHost};
 use super::error::VmError;
 use super::failover::{FailoverHost, FailoverRequest, Obstacles, StorageReport};
+use super::files::FileReply;
 use super::health::{DiskFault, HostObservation};
 use super::import::{Archive, ImportRequest, SourceVm};
 use super::migration::{
@@ -233,7 +234,10 @@ impl VmRequest {
             Self::Create(_, options) => Some(options.kind()),
             // A host without containers can store their backups.
             Self::Backup(
-                BackupRequest::Verify(id) | BackupRequest::Remove(id) | BackupRequest::Send(id),
+                BackupRequest::Verify(id)
+                | BackupRequest::Browse(id)
+                | BackupRequest::Remove(id)
+                | BackupRequest::Send(id),
             ) if id.uuid.is_container() => None,
             Self::DescribeHost
             | Self::AdjustBalloons
@@ -254,6 +258,11 @@ impl VmRequest {
     /// into the agent's hands, so the allowlist must permit migrations.
     pub fn transfers_backup(&self) -> bool {
         matches!(self, Self::Backup(BackupRequest::RestoreFrom(..) | BackupRequest::Send(_)))
+    }
+
+    /// Returns whether the agent gets files from a backup, which needs the same permission.
+    pub fn browses_backup(&self) -> bool {
+        matches!(self, Self::Backup(BackupRequest::Browse(_)))
     }
 
     /// Returns whether it changes nothing.
@@ -367,6 +376,8 @@ pub enum VmEvent {
     Downtime(u64),
     /// What a supervisor of failover sees now.
     Leases(StorageReport),
+    /// The reply to a query about the files in a backup.
+    File(FileReply),
     /// The last message.
     Done(Result<VmOutcome, VmError>),
 }

@@ -1,6 +1,7 @@
 //! `peerage guest backup`, which makes, lists, verifies and deletes the backups of VMs.
 
 mod dates;
+mod files;
 pub(crate) mod job;
 pub(crate) mod restore;
 mod selector;
@@ -68,6 +69,8 @@ enum VmBackupCommand {
     },
     /// Show each VM's backup jobs and its last good backup
     Status,
+    /// List the files inside a backup, or download a file or a folder
+    Files(files::FilesArgs),
     /// Read a backup again, with those that it is based on, and compare their checksums
     Verify(StoredBackupArgs),
     /// Delete a backup that no other is based on
@@ -117,6 +120,7 @@ pub(super) async fn run_backup_command(
             list_backups(&request, client, console).await
         }
         VmBackupCommand::Status => show_status(client, console).await,
+        VmBackupCommand::Files(args) => files::run_files_command(args, client, console).await,
         VmBackupCommand::Verify(args) => {
             let (node, selected) = args.select(Choice::Newest, client, console).await?;
             let BackupRef { storage, uuid, backup } = selected.id;

@@ -3,7 +3,7 @@
 mod archives;
 mod copy;
 mod placement;
-mod send;
+pub(super) mod send;
 mod upload;
 
 use peerage_access_proto::Caller;

@@ -6,7 +6,7 @@ use peerage_api::guests::consoles::Channel;
 use peerage_api::guests::images::{SendImage, UPLOAD_WINDOW_BYTES};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_console::{MessageSocket, Traffic};
-use peerage_vms::images::ImageSource as _;
+use peerage_vms::images::ImageSource;
 use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 
@@ -34,7 +34,7 @@ impl Serve<SendImage> for Agent {
 async fn run_sender(agent: Agent, request: SendImage, client: DuplexClient) -> Option<Control> {
     let DuplexClient { socket, interrupted, .. } = client;
     let end = tokio::select! {
-        end = agent.send_image(&request, &socket) => end,
+        end = send_chunks(&socket, agent.images.open(&request.storage, &request.name)) => end,
         error = interrupted => Err(error),
     };
     Some(match end {
@@ -43,40 +43,41 @@ async fn run_sender(agent: Agent, request: SendImage, client: DuplexClient) -> O
     })
 }
 
-impl Agent {
-    /// Sends an image, and returns once the receiver has acknowledged all of it.
-    async fn send_image(&self, request: &SendImage, socket: &MessageSocket) -> ApiResult<()> {
-        // One permit stands for one byte. Sending uses permits up, and acknowledgements return them.
-        let credit = Semaphore::new(UPLOAD_WINDOW_BYTES);
-        let sending = async {
-            let mut image = self.images.open(&request.storage, &request.name).await?;
-            while let Some(chunk) = image.next_chunk().await? {
-                take_credit(&credit, chunk.len()).await;
-                socket.send(Message::Data(Channel::Main, chunk)).await;
-                // A fast transfer must not delay the failure detector, which shares this thread.
-                yield_now().await;
-            }
-            // The whole window is free once everything has been acknowledged.
-            take_credit(&credit, UPLOAD_WINDOW_BYTES).await;
-            Ok(())
-        };
-        let receiving = async {
-            loop {
-                match socket.receive().await {
-                    Ok(Message::Control(Control::Ack { bytes })) => {
-                        let unacknowledged_bytes =
-                            UPLOAD_WINDOW_BYTES.saturating_sub(credit.available_permits());
-                        credit.add_permits(unacknowledged_bytes.min(bytes as usize));
-                    }
-                    Ok(_) => {}
-                    Err(error) => return failed_error(error),
-                }
-            }
-        };
-        tokio::select! {
-            end = sending => end,
-            error = receiving => Err(error),
+/// Sends the data that `opening` yields, and returns once the receiver has acknowledged all of it.
+pub(in crate::api) async fn send_chunks(
+    socket: &MessageSocket,
+    opening: impl Future<Output = ApiResult<impl ImageSource>>,
+) -> ApiResult<()> {
+    // One permit stands for one byte. Sending uses permits up, and acknowledgements return them.
+    let credit = Semaphore::new(UPLOAD_WINDOW_BYTES);
+    let sending = async {
+        let mut source = opening.await?;
+        while let Some(chunk) = source.next_chunk().await? {
+            take_credit(&credit, chunk.len()).await;
+            socket.send(Message::Data(Channel::Main, chunk)).await;
+            // A fast transfer must not delay the failure detector, which shares this thread.
+            yield_now().await;
         }
+        // The whole window is free once everything has been acknowledged.
+        take_credit(&credit, UPLOAD_WINDOW_BYTES).await;
+        Ok(())
+    };
+    let receiving = async {
+        loop {
+            match socket.receive().await {
+                Ok(Message::Control(Control::Ack { bytes })) => {
+                    let unacknowledged_bytes =
+                        UPLOAD_WINDOW_BYTES.saturating_sub(credit.available_permits());
+                    credit.add_permits(unacknowledged_bytes.min(bytes as usize));
+                }
+                Ok(_) => {}
+                Err(error) => return failed_error(error),
+            }
+        }
+    };
+    tokio::select! {
+        end = sending => end,
+        error = receiving => Err(error),
     }
 }
 

@@ -1,5 +1,6 @@
 //! The Backups page of a VM: its backups, and the form that makes one.
 
+pub(crate) mod files;
 pub(crate) mod job;
 mod job_schedule;
 mod job_selection;

@@ -116,6 +116,7 @@ fn render_actions_cell(view: &View, node: &str, details: &VmBackup) -> Markup {
         td.do {
             @if details.problem.is_none() {
                 a.btn.quiet.s-btn href=(restore_url(node, &details.id)) { (labels.restore) }
+                a.btn.quiet.s-btn href={ (restore_url(holder, &details.id)) "/files" } { (labels.files) }
             }
             (row.immediate("verify", labels.verify))
             @let consequence = (labels.remove_means)(&details.label());

@@ -3,6 +3,7 @@
 //! Each forwards its request to the node that it names, where a worker process reads the storage.
 
 mod coverage;
+pub(crate) mod files;
 pub(crate) mod job_changes;
 mod job_pools;
 mod jobs;

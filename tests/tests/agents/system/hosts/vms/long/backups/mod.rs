@@ -4,6 +4,7 @@ mod chains;
 mod clocks;
 mod decay;
 mod faults;
+mod files;
 mod in_place;
 mod jobs;
 mod killed;
