@@ -62,9 +62,15 @@ impl DiskTree {
             return Ok(());
         }
         let mut mounts = self.pairs("inspect-get-mountpoints %", &[&root])?;
+        let root = String::from_utf8_lossy(&root).into_owned();
+        // libguestfs can mix up the disks that an fstab names by their letters. A mount point must
+        // rather stay empty than show another disk's files.
+        if mounts.iter().any(|(point, device)| (point == "/") != (*device == root)) {
+            mounts.retain(|(_, device)| !device.starts_with("/dev/sd"));
+        }
         mounts.retain(|(point, _)| point != "/");
         mounts.sort_by_key(|(point, _)| point.len());
-        mounts.insert(0, ("/".to_owned(), String::from_utf8_lossy(&root).into_owned()));
+        mounts.insert(0, ("/".to_owned(), root));
         self.views.insert(GuestPath::default(), mounts);
         Ok(())
     }
