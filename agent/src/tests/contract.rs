@@ -46,6 +46,7 @@ const NEED_CA_OR_HELPER: &[&str] = &[
     "GET vm-backups",
     "POST vm-backups/restore-all",
     "POST backup/recovery-kit/confirm",
+    "GET vm-backups/{node}/{storage}/{uuid}/{backup}/files",
     "POST vm-backups/{node}/{storage}/{uuid}/{backup}/verify",
     "POST vm-backups/{node}/{storage}/{uuid}/{backup}/restore",
     "POST vm-backups/{node}/{storage}/{uuid}/{backup}/remove",

@@ -99,6 +99,7 @@ macro_rules! operations {
             $crate::guests::backups::GetBackupCoverage,
             $crate::guests::backups::CheckVmBackups,
             $crate::guests::backups::VerifyVmBackup,
+            $crate::guests::backups::files::ListBackupFiles,
             $crate::guests::backups::RestoreVm,
             $crate::guests::backups::restore_all::RestoreAllVms,
             $crate::guests::backups::RemoveVmBackup,
@@ -255,6 +256,7 @@ are_in_table!(
     crate::guests::consoles::OpenGuestConsole,
     crate::guests::consoles::OpenNodeShell,
     crate::guests::images::SendImage,
+    crate::guests::backups::files::DownloadBackupFile,
     crate::guests::images::UploadImage,
     crate::guests::archives::UploadArchive,
     crate::guests::import::UploadVm

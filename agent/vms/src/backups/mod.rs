@@ -2,6 +2,7 @@
 
 mod attempts;
 mod checks;
+pub(crate) mod files;
 mod jobs;
 mod readiness;
 mod records;

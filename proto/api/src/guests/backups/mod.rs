@@ -2,6 +2,7 @@
 
 mod checks;
 mod coverage;
+pub mod files;
 mod jobs;
 mod operations;
 mod protection;

@@ -1,6 +1,7 @@
 //! `peerage guest backup`, which makes, lists, verifies and deletes the backups of VMs.
 
 mod dates;
+mod files;
 pub(crate) mod job;
 pub(crate) mod restore;
 mod restore_all;
@@ -71,6 +72,8 @@ enum VmBackupCommand {
     },
     /// Check that each guest's newest good backup still exists, and show whether it protects the guest
     Status,
+    /// List the files inside a backup, or download a file or a folder
+    Files(files::FilesArgs),
     /// Read a backup again, with those that it is based on, and compare their checksums
     Verify(StoredBackupArgs),
     /// Delete a backup that no other is based on
@@ -120,6 +123,7 @@ pub(super) async fn run_backup_command(
             list_backups(&request, client, console).await
         }
         VmBackupCommand::Status => show_status(client, console).await,
+        VmBackupCommand::Files(args) => files::run_files_command(args, client, console).await,
         VmBackupCommand::Verify(args) => {
             let (node, selected) = args.select(Choice::Newest, client, console).await?;
             let BackupRef { storage, uuid, backup } = selected.id;

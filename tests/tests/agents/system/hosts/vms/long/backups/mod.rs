@@ -5,6 +5,7 @@ mod clocks;
 mod decay;
 mod faults;
 mod identity;
+mod files;
 mod in_place;
 mod jobs;
 mod killed;
