@@ -26,7 +26,7 @@ use crate::lock;
 pub(super) const STORAGES: &str = "storage/";
 
 /// The storage types that are on a server.
-const SHARED_TYPES: [&str; 6] = ["cephfs", "cifs", "iscsi", "nfs", "pbs", "rbd"];
+const SHARED_TYPES: [&str; 7] = ["cephfs", "cifs", "iscsi", "nfs", "pbs", "rbd", "restic"];
 
 /// Path that identifies the task which unmounts removed storages. No document has this path.
 pub(super) const SWEEP: &str = "storage";
@@ -190,7 +190,10 @@ impl StorageConsumer {
                 server = monhost.first().map(|monitor| (monitor.clone(), MONITOR_PORT));
                 HostRequest::ActivateRbd { id, volume, data_pool: self.data_pool.clone() }
             } else {
-                let is_active = self.usage().is_some();
+                let mut is_active = self.usage().is_some();
+                if let Volume::Restic(_) = *volume {
+                    is_active |= !is_creator(context, path).await;
+                }
                 HostRequest::ActivateVolume { id, volume, libvirt, is_active }
             }
         } else {
@@ -235,6 +238,24 @@ impl StorageConsumer {
             sleep(SERVER_CHECK_INTERVAL).await;
         }
     }
+}
+
+/// Returns whether this node creates the repository of a restic storage. Two nodes that did so at once
+/// would leave it with two keys. It is the node that has added the storage, or else its first node.
+async fn is_creator(context: &ApplyContext, path: &Path) -> bool {
+    let roster = context.membership.roster();
+    let path = path.clone();
+    let creator = query_replica(&context.membership, move |replica| {
+        let document = replica.document(&path)?;
+        let (_, _, change) = document.fields().find(|(field, ..)| field.as_str() == TYPE)?;
+        let mut candidates =
+            std::iter::once(change.dot.writer.node).chain(roster.current().map(|member| member.id));
+        candidates.find(|node| {
+            roster.is_current(node)
+                && effective_fields_for_node(&path, document, &roster, node).is_some()
+        })
+    });
+    creator.await.flatten() == Some(context.membership.me)
 }
 
 fn not_allowed_error(type_name: &str) -> ApplyError {

@@ -29,9 +29,13 @@ pub enum ResticError {
     NotInstalled,
     #[error("restic has failed: {0}")]
     Run(RunError),
-    #[error("the server has no restic repository at this address")]
+    #[error(
+        "the server has no restic repository at this address: if it was lost, remove the storage and add it again"
+    )]
     NoRepository,
-    #[error("the password does not open the restic repository")]
+    #[error(
+        "the password does not open the restic repository: set `password` to that in the recovery kit"
+    )]
     WrongPassword,
     #[error("another task has locked the restic repository")]
     Locked,
@@ -128,7 +132,17 @@ impl Restic {
     /// # Errors
     /// restic has failed, or has exceeded `timeout`.
     pub fn run(&self, arguments: &[&str], timeout: Duration) -> Result<Vec<u8>, ResticError> {
-        let runner = Runner::new(self.command(arguments).into(), timeout);
+        self.run_with_input(arguments, &[], timeout)
+    }
+
+    /// Like [`run`](Self::run), with `input` as restic's standard input.
+    pub fn run_with_input(
+        &self,
+        arguments: &[&str],
+        input: &[u8],
+        timeout: Duration,
+    ) -> Result<Vec<u8>, ResticError> {
+        let runner = Runner::new(self.command(arguments).into(), timeout).input(input);
         match runner.capture_blocking(OUTPUT_BYTES_MAX) {
             Ok(output) if output.status.success() => Ok(output.stdout),
             Ok(output) => Err(ResticError::from_stderr(&output.stderr)),

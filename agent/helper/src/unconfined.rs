@@ -14,7 +14,7 @@ use peerage_base::process::{RunError, Runner};
 use peerage_base::transient_unit::{self, installed_binary};
 use peerage_helper_proto::HostResponse;
 use peerage_network::NetworkRequest;
-use peerage_storage::Volume;
+use peerage_storage::{ResticRepository, Volume};
 use rustix::process::geteuid;
 use rustix::thread::{CapabilitySet, capabilities};
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ use super::{change_log, network};
 use crate::FILE;
 use crate::error::RequestError;
 use crate::storage::libvirt_pool::Pool;
-use crate::storage::{ceph, disks, libvirt_pool, volume};
+use crate::storage::{ceph, disks, libvirt_pool, restic, volume};
 
 /// The first argument that selects the subprocess.
 pub const HOST_TASK: &str = "@host-task";
@@ -57,6 +57,14 @@ pub(super) enum HostTask {
         data_pool: Option<String>,
     },
     RemoveCephSecrets,
+    /// Stores a backup of the cluster in a restic repository.
+    StoreResticBackup {
+        repository: Box<ResticRepository>,
+        name: String,
+        contents: Vec<u8>,
+        keep: u32,
+        age_min_s: u64,
+    },
     DefinePool {
         id: String,
         pool: Pool,
@@ -102,6 +110,9 @@ impl HostTask {
                 return Ok(status.into_response());
             }
             Self::CheckDisks => return Ok(HostResponse::DiskCheck(disks::check()?)),
+            Self::StoreResticBackup { repository, name, contents, keep, age_min_s } => {
+                restic::store_backup(&repository, &name, &contents, keep, age_min_s)?;
+            }
             Self::RemoveCephSecrets => ceph::remove_unused_secrets()?,
             Self::DefinePool { id, pool } => libvirt_pool::define(&id, &pool)?,
             Self::UndefinePool { id, pool } => libvirt_pool::undefine(&id, &pool)?,

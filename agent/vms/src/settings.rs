@@ -8,15 +8,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use peerage_access_proto::approval;
 use peerage_api::storage::{StorageOnNode, StorageState};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_apply::{NetworkState, Programs};
+use peerage_backups::schedule::{BackupStorage, BackupTarget};
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Path, Replica};
 use peerage_guest::vm::{StorageUse, VmContext, VmStorage};
 use peerage_inventory::record_keys::{KeyProgress, RecordKeys};
 use peerage_network::{Host, VnetDhcp, bridge_names, nodes_by_document, read_documents, vnet_dhcp};
 use peerage_settings::{applies_to_node, deserialize_document, effective_fields};
+use peerage_storage::ResticRepository;
 use peerage_types::id::NodeId;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
@@ -53,6 +56,8 @@ struct StorageEntry {
     storage: VmStorage,
     fields: BTreeMap<String, Value>,
     status: StorageOnNode,
+    /// The secrets of a restic storage, if they may be sent to its server.
+    repository: Option<ResticRepository>,
 }
 
 /// A vnet or a bridge that is enabled on this node.
@@ -162,6 +167,10 @@ impl VmSettings {
             node: self.node.clone(),
             node_id: self.node_id.clone(),
             cluster: self.cluster.clone(),
+            repositories: storages
+                .clone()
+                .filter_map(|entry| Some((entry.storage.id.clone(), entry.repository.clone()?)))
+                .collect(),
             storages: storages.map(|entry| entry.storage.clone()).collect(),
             mac_prefix: self.mac_prefix.clone(),
             record_keys: self.record_keys.clone(),
@@ -303,10 +312,20 @@ fn read_storages(
         let object: Value = fields.clone().into_iter().collect();
         let storage = VmStorage::from_fields(id, &object);
         if !fields.is_empty() {
-            entries.insert(id.to_owned(), StorageEntry { storage, fields, status });
+            let is_restic = storage.type_name == ResticRepository::TYPE;
+            let repository = is_restic.then(|| read_repository(replica, roster, id)).flatten();
+            entries.insert(id.to_owned(), StorageEntry { storage, fields, status, repository });
         }
     }
     entries
+}
+
+fn read_repository(replica: &Replica, roster: &Roster, id: &str) -> Option<ResticRepository> {
+    approval::check(replica, &Path::setting(&format!("{STORAGES}{id}")).ok()?).ok()?;
+    match BackupStorage::find(id, replica, roster).ok()?.decrypt(replica)? {
+        BackupTarget::Restic(repository) => Some(*repository),
+        BackupTarget::Directory(_) => None,
+    }
 }
 
 /// Reads the vnets and bridges that are enabled on this node.

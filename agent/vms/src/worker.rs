@@ -82,6 +82,10 @@ impl Vms {
     pub async fn query(&self, request: VmRequest, context: VmContext) -> ApiResult<VmOutcome> {
         let limit = match &request {
             VmRequest::Ownership(OwnershipRequest::TakeOver(_)) => LEASE_BREAK_TIMEOUT,
+            // restic needs seconds to open a repository.
+            VmRequest::Backup(backup) if context.repositories.contains_key(backup.storage()) => {
+                DRY_RUN_TIMEOUT
+            }
             _ if request.is_read_only() => READ_TIMEOUT,
             _ => DRY_RUN_TIMEOUT,
         };
@@ -128,7 +132,7 @@ impl Vms {
     ) -> ApiResult<VmOutcome> {
         let permit = self.0.query_limits.semaphore_for(&request).acquire_owned().await;
         if request.transfers_backup() {
-            let result = Box::pin(self.restore_from_peer(request, context, None)).await?;
+            let result = Box::pin(self.relay_backup(request, context, None)).await?;
             return result.map_err(request_error);
         }
         // Dropping the worker's input would cancel the worker, so it stays open.
@@ -183,7 +187,7 @@ impl Vms {
     ) -> Result<VmOutcome, ApiError> {
         let context = context.in_task(job.id());
         if request.transfers_backup() {
-            let result = Box::pin(self.restore_from_peer(request, context, Some(job))).await?;
+            let result = Box::pin(self.relay_backup(request, context, Some(job))).await?;
             return self.finish(result);
         }
         let (mut events, input) = self.start_worker(request, context).await?;

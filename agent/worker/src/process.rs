@@ -179,6 +179,9 @@ pub(crate) fn dispatch(
         VmRequest::ChangeSnapshots(id, change) => {
             backend.change_snapshots(worker, &id, &change).map(vm_outcome)
         }
+        VmRequest::CheckBoot(id) => {
+            backend.backups().has_booted(worker, &id).map(VmOutcome::Booted)
+        }
         VmRequest::Show(id) => backend.details(worker, &id).map(vm_outcome),
         VmRequest::Create(name, options) => backend.create(worker, &name, &options).map(vm_outcome),
         VmRequest::Change(id, changes) => backend.change(worker, &id, &changes).map(vm_outcome),

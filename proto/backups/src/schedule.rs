@@ -14,7 +14,7 @@ use peerage_crdt::{Edit, Path, Replica};
 use peerage_settings::{
     TYPE, applies_to_node, deserialize_document, effective_fields, system_record,
 };
-use peerage_storage::{Storage, Volume};
+use peerage_storage::{ResticRepository, Storage, Volume};
 use peerage_types::id::NodeId;
 use peerage_types::sealing::is_sealed;
 use peerage_types::time::{TimeJump, age_without_jump_ms};
@@ -42,7 +42,8 @@ const RFC3339_SECONDS_BYTES: usize = 19;
 const FILE_TIME_BYTES: usize = 17;
 
 /// The fields of a storage that have no influence on where a backup is written.
-pub const UNPINNED_FIELDS: [&str; 8] = [
+pub const UNPINNED_FIELDS: [&str; 11] = [
+    "append-only",
     "bwlimit",
     "comment",
     "content",
@@ -51,6 +52,8 @@ pub const UNPINNED_FIELDS: [&str; 8] = [
     "max-protected-backups",
     "password",
     "prune-backups",
+    "secret-key",
+    "ssh-key",
 ];
 
 /// When and where backups are made.
@@ -97,6 +100,15 @@ pub struct BackupStorage {
     pub fields: BTreeMap<String, Value>,
     /// The digest of its location.
     pub location: String,
+}
+
+/// A storage for backups, with its secrets decrypted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupTarget {
+    /// A directory or a share.
+    Directory(Box<Storage>),
+    /// A repository of restic.
+    Restic(Box<ResticRepository>),
 }
 
 impl BackupSchedule {
@@ -224,7 +236,7 @@ impl BackupStorage {
         };
         let fields = effective_fields(&path, document, roster);
         let type_name = fields.get(TYPE).and_then(Value::as_str).unwrap_or_default();
-        if Volume::TYPES.contains(&type_name) {
+        if Volume::TYPES.contains(&type_name) && type_name != ResticRepository::TYPE {
             return Err(StorageError::NoFiles { path, type_name: type_name.to_owned() });
         }
         let content = fields.get("content").and_then(Value::as_array);
@@ -248,11 +260,20 @@ impl BackupStorage {
     }
 
     /// Returns the storage as the helper takes it, or `None` if a secret cannot be decrypted.
-    pub fn decrypt(mut self, replica: &Replica) -> Option<Storage> {
+    pub fn decrypt(mut self, replica: &Replica) -> Option<BackupTarget> {
         for (name, value) in self.fields.iter_mut().filter(|(_, value)| is_sealed(value)) {
             *value = replica.open(&self.path, &name.parse().ok()?, value).ok()?;
         }
-        deserialize_document(self.path.as_str(), self.fields).ok()
+        let path = self.path.as_str();
+        if self.is_restic() {
+            return deserialize_document(path, self.fields).ok().map(BackupTarget::Restic);
+        }
+        deserialize_document(path, self.fields).ok().map(BackupTarget::Directory)
+    }
+
+    /// Returns whether it is a repository of restic.
+    pub fn is_restic(&self) -> bool {
+        self.fields.get(TYPE).is_some_and(|name| name == ResticRepository::TYPE)
     }
 }
 

@@ -90,7 +90,13 @@ fn check_storage(path: &str, fields: &Fields) -> Result<(), FieldProblem> {
             "blocksize must be a power of two from 512 to 1m, such as 16k",
         ));
     }
-    parse::<Volume>(path, fields).map_or(Ok(()), |volume| volume.check())?;
+    // The checks need to know which secrets are set, but not their values.
+    let placeholder = Value::from("-");
+    let mut with_placeholders = fields.clone();
+    for value in with_placeholders.values_mut().filter(|value| is_sealed(value)) {
+        *value = &placeholder;
+    }
+    parse::<Volume>(path, &with_placeholders).map_or(Ok(()), |volume| volume.check())?;
     let Some(storage) = parse::<Storage>(path, fields) else { return Ok(()) };
     // Only an error matters, so the name and the credentials path are placeholders.
     storage.layout("storage", Path::new("/credentials")).map(drop)

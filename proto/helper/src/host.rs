@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use peerage_backups::schedule::BackupTarget;
 use peerage_monitor_proto::logs::{GuestLogQuery, LogPage, LogQuery};
 use peerage_monitor_proto::resources::disks::DiskCheck;
 use peerage_network::{NetworkReport, NetworkRequest};
@@ -103,7 +104,7 @@ pub struct BackupUpload {
     /// The storage's name.
     pub id: String,
     /// Its settings.
-    pub storage: Box<Storage>,
+    pub storage: BackupTarget,
     /// The name of the file.
     pub name: String,
     /// Its size.

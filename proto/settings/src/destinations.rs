@@ -57,13 +57,17 @@ const DESTINATIONS: &[(&str, &[&str])] = &[
     (
         "storage",
         &[
+            "ca",
             "datastore",
             "domain",
             "fingerprint",
+            "host-key",
             "master-pubkey",
             "monhost",
             "options",
             "port",
+            "region",
+            "repository",
             "server",
             "share",
             "smbversion",
@@ -120,7 +124,7 @@ mod tests {
         ),
         (
             "storage",
-            "base blocksize bwlimit comment content content-dirs create-base-path create-subdirs \
+            "append-only base blocksize bwlimit comment content content-dirs create-base-path create-subdirs \
              data-pool disable export format fs-name fuse is_mountpoint krbd lease-storage libvirt \
              max-protected-backups mountpoint namespace nocow nodes path pool portal prune-backups \
              saferemove saferemove_throughput shared sparse tagged_only target thinpool vgname",

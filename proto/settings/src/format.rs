@@ -80,6 +80,8 @@ pub(super) const LINE: &Form =
 pub(super) const OBJECT_NAME: &Form = &Form { example: "data", ..*LINE };
 pub(super) const BLOCK_SIZE: &Form = &Form { example: "16k", ..*LINE };
 pub(super) const USER_NAME: &Form = &Form { example: "admin", ..*LINE };
+pub(super) const RESTIC_ADDRESS: &Form =
+    &Form { example: "rest:https://backup.example.org/lab", ..*LINE };
 pub(super) const PORTAL: &Form = &Form { example: "10.0.0.9:3260", ..*LINE };
 pub(super) const ISCSI_NAME: &Form = &Form { example: "iqn.2026-01.org.example:disks", ..*LINE };
 

@@ -55,6 +55,11 @@ pub fn normalize_fields(path: &str, stored: &Fields, set: &mut BTreeMap<String, 
             stored.get("path").map_or_else(|| format!("/mnt/{id}").into(), |path| (*path).clone());
         set.entry("path".to_owned()).or_insert(default);
     }
+    if section.name == "storage" && set.get(TYPE).is_some_and(|name| name == "restic") {
+        let default = stored.get("content").map_or_else(|| ["backup"].into(), |&list| list.clone());
+        set.entry("content".to_owned()).or_insert(default);
+    }
+
     let type_name = set.get(TYPE).or(stored.get(TYPE).copied()).and_then(Value::as_str);
     let rules = section.rules(type_name.and_then(|name| section.of_type(name)));
 

@@ -3,6 +3,7 @@
 mod mount;
 mod restic;
 mod volume;
+mod word;
 
 pub use mount::{GUEST_UNITS, Layout, MOUNT_SECONDS, MountMatch, MountUnit, Storage};
 pub use restic::{CLUSTER_SNAPSHOT_HOST, ResticInvocation, ResticRepository};

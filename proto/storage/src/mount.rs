@@ -10,7 +10,8 @@ use peerage_settings::field_problem::FieldProblem;
 use peerage_types::address::bracketed;
 use serde::{Deserialize, Serialize};
 
-use super::volume::{ceph_key, check_word};
+use super::volume::ceph_key;
+use super::word::check_word;
 
 /// Prefix of the first line of generated units. The storage name follows.
 const UNIT_HEADER: &str = "# peerage writes this unit for the document storage/";

@@ -9,7 +9,7 @@ use peerage_settings::field_problem::FieldProblem;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
-use super::volume::check_word;
+use super::word::check_word;
 
 /// The `--host` of the snapshots that each hold one encrypted backup of a cluster's configuration.
 /// That of a guest's snapshots is its UUID.
@@ -66,7 +66,8 @@ impl ResticRepository {
     /// # Errors
     /// The field to correct.
     pub fn check(&self) -> Result<(), FieldProblem> {
-        if let Server::Sftp { host, .. } = self.server()? {
+        let server = self.server()?;
+        if let Server::Sftp { host, .. } = server {
             if self.ssh_key.is_none() {
                 let message =
                     "an SFTP repository needs ssh-key, a private key without a passphrase";
@@ -79,6 +80,10 @@ impl ResticRepository {
                 );
                 return Err(FieldProblem::at("host-key", message));
             }
+        } else if matches!(server, Server::S3) && self.username.is_none() {
+            // Without keys, restic would ask the metadata service of a cloud for the host's own.
+            let message = "an S3 repository needs username (the access key ID) and secret-key";
+            return Err(FieldProblem::at("username", message));
         } else if self.username.is_some() != self.secret_key.is_some() {
             let field = if self.username.is_some() { "secret-key" } else { "username" };
             return Err(FieldProblem::at(field, "username and secret-key must be set together"));
@@ -101,14 +106,10 @@ impl ResticRepository {
 
         match self.server()? {
             Server::S3 => {
-                // Without keys, restic would ask the metadata service of a cloud for the host's own.
-                let Some((access_key, secret_key)) = login else {
-                    let message =
-                        "an S3 repository needs username (the access key ID) and secret-key";
-                    return Err(FieldProblem::at("username", message).into());
-                };
-                run.variables.push(("AWS_ACCESS_KEY_ID", access_key.clone()));
-                run.variables.push(("AWS_SECRET_ACCESS_KEY", secret_key.clone()));
+                if let Some((access_key, secret_key)) = login {
+                    run.variables.push(("AWS_ACCESS_KEY_ID", access_key.clone()));
+                    run.variables.push(("AWS_SECRET_ACCESS_KEY", secret_key.clone()));
+                }
                 run.variables.extend(self.region.clone().map(|name| ("AWS_DEFAULT_REGION", name)));
             }
             Server::Rest { scheme, address } => {

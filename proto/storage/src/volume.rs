@@ -4,6 +4,9 @@ use peerage_settings::field_problem::FieldProblem;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::restic::ResticRepository;
+use super::word::check_word;
+
 /// The size of a storage, as far as its type reports it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
@@ -90,11 +93,12 @@ pub enum Volume {
         password: Option<String>,
         fingerprint: Option<String>,
     },
+    Restic(ResticRepository),
 }
 
 impl Volume {
     /// The storage types that are not directories.
-    pub const TYPES: [&str; 6] = ["iscsi", "lvm", "lvmthin", "pbs", "rbd", "zfspool"];
+    pub const TYPES: [&str; 7] = ["iscsi", "lvm", "lvmthin", "pbs", "rbd", "restic", "zfspool"];
 
     /// Returns the name of its type.
     pub fn type_name(&self) -> &'static str {
@@ -105,6 +109,7 @@ impl Volume {
             Self::Iscsi { .. } => "iscsi",
             Self::Rbd { .. } => "rbd",
             Self::Pbs { .. } => "pbs",
+            Self::Restic(_) => ResticRepository::TYPE,
         }
     }
 
@@ -119,6 +124,7 @@ impl Volume {
             Self::Lvmthin { vgname, thinpool } => {
                 check_word("vgname", vgname, "+").and(check_word("thinpool", thinpool, "+"))
             }
+            Self::Restic(repository) => repository.check(),
             Self::Zfspool { pool } => check_word("pool", pool, "/:"),
             Self::Iscsi { portal, target } => {
                 check_word("portal", portal, "[]:").and(check_word("target", target, ":"))
@@ -133,22 +139,6 @@ impl Volume {
             }
         }
     }
-}
-
-/// Checks that `value` has only letters, digits, `._-` and the characters in `extra`. It must not
-/// be empty, start with one of `-/@`, or contain `..`.
-pub(crate) fn check_word(field: &str, value: &str, extra: &str) -> Result<(), FieldProblem> {
-    let is_valid = value.starts_with(|c: char| !"-/@".contains(c))
-        && value
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c) || extra.contains(c))
-        && !value.contains("..");
-    if is_valid {
-        return Ok(());
-    }
-    let message =
-        format!("{field} must be a name of letters, digits and ._-{extra}, and is {value:.80?}");
-    Err(FieldProblem::at(field, message))
 }
 
 /// Parses the `blocksize` of a ZFS storage, such as `16k`, into bytes. Returns `None` for a size that

@@ -276,7 +276,7 @@ impl Scheduler<'_> {
         let age_min_s = schedule.age_min_s();
         let upload = BackupUpload {
             id: schedule.storage,
-            storage: Box::new(storage),
+            storage,
             // A second copy of the same backup replaces the first, and does not push an older one out.
             name: file_name(&self.membership.datacenter.short(), &rfc3339(name_ms)),
             bytes: archive.metadata()?.len(),

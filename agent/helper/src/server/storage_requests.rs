@@ -5,8 +5,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use peerage_backups::schedule::BackupTarget;
 use peerage_helper_proto::{BackupUpload, HostResponse};
-use peerage_storage::{Layout, Storage, Volume};
+use peerage_storage::{Layout, ResticRepository, Storage, Volume};
+use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 use tracing::{info, warn};
@@ -146,16 +148,27 @@ impl HelperServer {
         age_min_s: u64,
         stream: &mut UnixStream,
     ) -> Result<HostResponse, RequestError> {
-        let type_name = upload.storage.type_name();
-        let Some(allowed) = allowlist.storage_of_type(type_name) else {
+        let storage = match &upload.storage {
+            BackupTarget::Directory(storage) => storage.clone(),
+            BackupTarget::Restic(_)
+                if allowlist.storage_of_type(ResticRepository::TYPE).is_none() =>
+            {
+                return Ok(HostResponse::NotAllowed);
+            }
+            BackupTarget::Restic(repository) => {
+                return store_restic_backup(repository.clone(), upload, age_min_s, stream).await;
+            }
+        };
+        let Some(allowed) = allowlist.storage_of_type(storage.type_name()) else {
             return Ok(HostResponse::NotAllowed);
         };
-        let layout = allowed.checked_layout(&upload.id, &upload.storage).await?;
+        let layout = allowed.checked_layout(&upload.id, &storage).await?;
         let _lock = self.lock_storage(&layout.path, stream).await?;
         seen_mounts::check(&layout.path)?;
         respond(stream, &HostResponse::Allowed).await;
         let stored =
-            timeout(BACKUP_TIMEOUT, backups::store(upload, age_min_s, layout, stream)).await;
+            timeout(BACKUP_TIMEOUT, backups::store(upload, &storage, age_min_s, layout, stream))
+                .await;
         let path =
             stored.map_err(|_| RequestError::TimedOut("the storage does not answer".into()))??;
         info!("stored the backup {path}");
@@ -171,6 +184,27 @@ impl HelperServer {
             StorageError::Unit(format!("it cannot be set up for the next boot: {why}"))
         })
     }
+}
+
+async fn store_restic_backup(
+    repository: Box<ResticRepository>,
+    upload: BackupUpload,
+    age_min_s: u64,
+    stream: &mut UnixStream,
+) -> Result<HostResponse, RequestError> {
+    backups::check_upload(&upload)?;
+    let BackupUpload { name, bytes, keep, .. } = upload;
+    respond(stream, &HostResponse::Allowed).await;
+    let mut contents = Vec::new();
+    let read = timeout(BACKUP_TIMEOUT, stream.take(bytes).read_to_end(&mut contents)).await;
+    if !read.is_ok_and(|length| length.is_ok_and(|length| length as u64 == bytes)) {
+        return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into());
+    }
+
+    let path = format!("{}/{name}", repository.repository);
+    HostTask::StoreResticBackup { repository, name, contents, keep, age_min_s }.run().await?;
+    info!("stored the backup {path}");
+    Ok(HostResponse::Stored(path))
 }
 
 fn check_storage_id(id: &str) -> Result<(), RequestError> {

@@ -9,7 +9,7 @@ use peerage_backups::schedule::{cluster_of_file, expired_files};
 use peerage_base::atomic_file::{Durability, Replacement};
 use peerage_base::task::spawn_blocking;
 use peerage_helper_proto::BackupUpload;
-use peerage_storage::Layout;
+use peerage_storage::{Layout, Storage};
 use rustix::fs::Dir;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tracing::info;
@@ -21,13 +21,7 @@ use crate::files::nofollow::{open_descendant_dir, reopen_readable, unlink_if_exi
 
 const BYTES_MAX: u64 = 2 << 30;
 
-/// Writes the backup that `source` delivers, and returns its path.
-pub(crate) async fn store(
-    upload: BackupUpload,
-    age_min_s: u64,
-    layout: Layout,
-    source: impl AsyncRead + Unpin,
-) -> Result<String, StorageError> {
+pub(crate) fn check_upload(upload: &BackupUpload) -> Result<(), StorageError> {
     if !(1..=BYTES_MAX).contains(&upload.bytes) {
         return Err(StorageError::Invalid(format!(
             "a backup file must have 1 to {BYTES_MAX} bytes"
@@ -40,9 +34,21 @@ pub(crate) async fn store(
         )));
     }
 
+    Ok(())
+}
+
+/// Writes the backup that `source` delivers, and returns its path.
+pub(crate) async fn store(
+    upload: BackupUpload,
+    storage: &Storage,
+    age_min_s: u64,
+    layout: Layout,
+    source: impl AsyncRead + Unpin,
+) -> Result<String, StorageError> {
+    check_upload(&upload)?;
     let Layout { path, mount_point, .. } = layout;
-    let below = upload.storage.backup_directory()?.to_owned();
-    let type_name = upload.storage.type_name().to_owned();
+    let below = storage.backup_directory()?.to_owned();
+    let type_name = storage.type_name().to_owned();
 
     // The probe fails if the storage is not mounted or hangs.
     let probe = StorageProbe {

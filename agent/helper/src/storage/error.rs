@@ -2,6 +2,7 @@
 
 use std::io;
 
+use peerage_base::restic::ResticError;
 use peerage_helper_proto::CommandError;
 use peerage_settings::field_problem::FieldProblem;
 
@@ -38,6 +39,9 @@ pub enum StorageError {
     /// Another program is missing or has failed.
     #[error(transparent)]
     Program(#[from] ProgramError),
+    /// restic has failed.
+    #[error(transparent)]
+    Restic(#[from] ResticError),
     /// A file cannot be read or written.
     #[error(transparent)]
     Io(#[from] io::Error),

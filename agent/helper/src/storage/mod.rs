@@ -11,6 +11,7 @@ mod mount_errors;
 pub mod pool_status;
 pub(crate) mod probe;
 pub(crate) mod records;
+pub(crate) mod restic;
 pub mod seen_mounts;
 pub(crate) mod volume;
 

@@ -1,5 +1,5 @@
 //! Activates storages that are not directories, and reads their usage. No command here creates,
-//! formats or deletes a volume.
+//! formats or deletes a volume. The first activation of a restic storage creates its repository.
 
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -43,6 +43,10 @@ pub(crate) fn activate(volume: &Volume, is_active: bool) -> Result<PoolStatus, S
         Volume::Lvmthin { vgname, thinpool } => activate_thin_pool(vgname, thinpool)?,
         Volume::Zfspool { pool } => import_and_probe_dataset(pool)?,
         Volume::Iscsi { portal, target } => Some(PoolStatus::of(log_in(portal, target)?)),
+        Volume::Restic(repository) => {
+            super::restic::probe(repository, !is_active)?;
+            Some(PoolStatus::of(Usage::default()))
+        }
         Volume::Rbd { .. } => Some(ceph::probe(None, volume, None)?),
         Volume::Pbs { server, port, datastore, username, password, fingerprint } => {
             let program = "proxmox-backup-client";

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use peerage_api::ErrorCode;
 use peerage_backups::jobs::BackupJob;
+use peerage_backups::lineage::FormerCluster;
 use peerage_guest::vm::{BackupOrder, BackupRequest, JobOrder};
 use peerage_types::backoff::Backoff;
 use tokio::task::JoinSet;
@@ -113,7 +114,7 @@ impl AttemptQueue {
 impl Vms {
     /// Makes the backup of a run, unless the VM or the storage is busy.
     async fn attempt_run(&self, run: DueRun) -> AttemptEnd {
-        let DueRun { key, vm_name, job, run_ms, obstacle, .. } = run;
+        let DueRun { key, vm_name, job, run_ms, mut obstacle, .. } = run;
         let BackupJob { retention, verify_days, requested_ms, .. } = job;
         let job_order = JobOrder {
             id: key.job_id,
@@ -121,10 +122,20 @@ impl Vms {
             retention,
             zone: job.schedule.zone().name().to_owned(),
             verify_days,
+            copy_to: job.copy_to,
+            former_clusters: self.replaced_clusters().await,
         };
+        // The settings are unavailable only while the agent stops.
+        let settings = self.settings().await.unwrap_or_default();
+        let holder =
+            self.backup_holder(&settings, &job.storage, &job.nodes).unwrap_or_else(|why| {
+                obstacle.get_or_insert(why.message);
+                None
+            });
         let order = BackupOrder {
             vm: key.vm,
             storage: job.storage,
+            stored_on: holder.map(|node| node.to_string()),
             is_full: false,
             freezes: job.freeze,
             job: Some(job_order),
@@ -141,6 +152,13 @@ impl Vms {
         // The task writes its result to the VM's record, where the next poll reads it.
         let _ = self.start_backup_for(order, &vm_name, requester).wait().await;
         AttemptEnd::Tried
+    }
+
+    /// Returns the IDs of the clusters that this one was restored from, and that are gone.
+    async fn replaced_clusters(&self) -> Vec<String> {
+        let Some(membership) = self.0.node.membership() else { return Vec::new() };
+        let former = membership.replica.read(FormerCluster::all).await.unwrap_or_default();
+        former.into_iter().filter(|(_, cluster)| cluster.is_gone).map(|(id, _)| id).collect()
     }
 
     /// Makes a dry run of a backup, and returns whether its VM or storage is unavailable for now.

@@ -2,8 +2,10 @@
 
 mod attempts;
 mod jobs;
+mod placement;
 mod readiness;
 mod records;
 mod scheduler;
 mod tasks;
+mod upkeep;
 mod warning;

@@ -40,7 +40,7 @@ impl Readiness {
     }
 
     /// Returns why the next scheduled run of a job is known to fail on this node.
-    pub(super) fn obstacle(&self, entry: &JobEntry) -> Option<&'static str> {
+    pub(super) fn obstacle(&self, vms: &Vms, entry: &JobEntry) -> Option<&'static str> {
         if !entry.job.enabled {
             return None;
         }
@@ -55,6 +55,12 @@ impl Readiness {
 
         let settings = self.settings.as_ref()?;
         let storage = &entry.job.storage;
+        match vms.backup_holder(settings, storage, &entry.job.nodes) {
+            Ok(None) => {}
+            // Only a run shows whether the other node can store it.
+            Ok(Some(_)) => return None,
+            Err(_) => return Some("none of its nodes has its storage: see `peerage storage list`"),
+        }
         let is_mounting = settings.is_pending(&format!("storage/{storage}"));
         if !is_mounting && settings.storage(storage).is_err() {
             return Some("its storage is not active on the VM's node: see `peerage storage list`");

@@ -91,7 +91,10 @@ impl Vms {
                 blocked: Warning::new(NoticeTopic::BackupJobs, BLOCKED_NOTICE, WARNING_DELAY),
                 dropped: Warning::new(NoticeTopic::BackupCoverage, DROPPED_NOTICE, WARNING_DELAY),
             };
-            scheduler.run().await;
+            tokio::select! {
+                () = scheduler.run() => {}
+                () = self.keep_up_offsite_storages(membership) => {}
+            }
         }
         pending().await
     }
@@ -162,7 +165,7 @@ impl Scheduler<'_> {
             if !lost_jobs.is_empty() {
                 dropped.insert(vm.clone());
             }
-            if vm_jobs.iter().any(|entry| self.readiness.obstacle(entry).is_some()) {
+            if vm_jobs.iter().any(|entry| self.readiness.obstacle(self.vms, entry).is_some()) {
                 blocked.insert(vm.clone());
             }
             self.save_jobs(&vm, &mut record, &vm_jobs, lost_jobs).await;
@@ -236,7 +239,7 @@ impl Scheduler<'_> {
         for entry in vm_jobs {
             let run = JobRun {
                 selection: Some(entry.job.selection_digest()),
-                obstacle: self.readiness.obstacle(entry).map(str::to_owned),
+                obstacle: self.readiness.obstacle(self.vms, entry).map(str::to_owned),
                 ..self.baselines.get(&entry.id).cloned().unwrap_or_default()
             };
             selected.insert(entry.id.clone(), run);

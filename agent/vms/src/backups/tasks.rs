@@ -265,10 +265,17 @@ impl Vms {
 
     /// Returns the worker's context for a request. Only a new backup needs an active storage: a
     /// storage that is full or read-only still has its backups.
-    async fn backup_context(&self, request: &BackupRequest) -> Result<VmContext, ApiError> {
+    pub(crate) async fn backup_context(
+        &self,
+        request: &BackupRequest,
+    ) -> Result<VmContext, ApiError> {
         let id = request.storage();
         let settings = self.settled(&[format!("storage/{id}")]).await?;
-        let allows_inactive = !matches!(request, BackupRequest::Create(_));
+        if let BackupRequest::Create(BackupOrder { stored_on: Some(_), .. }) = request {
+            return Ok(settings.context());
+        }
+        let allows_inactive =
+            !matches!(request, BackupRequest::Create(_) | BackupRequest::Receive(..));
         let context = settings.context_with(|storage| storage == id && allows_inactive);
         let has_storage = context.storages.iter().any(|storage| storage.id == id);
         if !has_storage {

@@ -2,7 +2,7 @@
 //!
 //! A *bulk connection* is a QUIC connection of its own for a large transfer. Each has one request:
 //! to receive a VM, to settle (finish or undo) an interrupted migration, to migrate a guest back
-//! to the member that asks, to start a clone, or to find or send a backup. A privileged *worker*
+//! to the member that asks, to start a clone, or to find, send or store a backup. A privileged *worker*
 //! process receives the VM, and a *session* relays between that worker and the source's.
 
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use data_encoding::BASE64;
 use peerage_base::task::spawn;
-use peerage_guest::vm::{VmError, VmErrorKind, VmEvent, VmId, VmRequest};
+use peerage_guest::vm::{BackupRequest, VmError, VmErrorKind, VmEvent, VmId, VmRequest};
 use peerage_guests::Arrival;
 use peerage_helper::{VmEvents, VmInput};
 use peerage_inventory::GuestKey;
@@ -86,7 +86,11 @@ impl Vms {
             }
             Request::FindBackup(id) => control.finish(&self.find_local_backup(&id).await).await,
             Request::SendBackup { id, is_dry_run } => {
-                self.send_backup(&membership, control, id, is_dry_run).await;
+                self.serve_backup(&membership, control, BackupRequest::Send(id), is_dry_run).await;
+            }
+            Request::StoreBackup { storage, vm, is_dry_run } => {
+                let request = BackupRequest::Receive(storage, vm);
+                self.serve_backup(&membership, control, request, is_dry_run).await;
             }
             Request::StartClone { vm, by } => {
                 control.finish(&self.start_new_vm(&vm, by).await).await

@@ -4,6 +4,7 @@
 //! data over a bulk connection (`session`), and later exchange the phases of a migration that was
 //! interrupted (`settlement`).
 
+mod backup_relay;
 mod candidates;
 mod delivery;
 mod entry;
@@ -14,7 +15,6 @@ mod outcome;
 mod outgoing;
 mod protocol;
 mod proxy;
-mod remote_restore;
 mod resolution;
 mod sender;
 mod session;

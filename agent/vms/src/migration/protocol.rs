@@ -47,6 +47,8 @@ pub(super) enum Request {
     FindBackup(BackupRef),
     /// Asks the receiver to send a backup. [`Frame`]s follow in both directions.
     SendBackup { id: BackupRef, is_dry_run: bool },
+    /// Asks the receiver to store a new backup. [`Frame`]s follow in both directions.
+    StoreBackup { storage: String, vm: VmId, is_dry_run: bool },
 }
 
 /// The response to [`Request::Settle`]: the receiver's phase, or `None` if the receiver has no

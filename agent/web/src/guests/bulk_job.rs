@@ -107,6 +107,7 @@ impl BulkJob {
                 memory: optional("memory").is_some() && !guest.state.is_off(),
             }),
             Self::Backup => JobRequest::Backup(BackUpVm {
+                stored_on: None,
                 node,
                 uuid: key.parse().map_err(bad_request)?,
                 storage: optional("storage"),

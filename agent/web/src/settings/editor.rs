@@ -89,7 +89,8 @@ async fn render_new_form(
     query: &[(String, String)],
 ) -> Response {
     let type_name = query.iter().find(|(name, _)| name == TYPE).map(|(_, value)| value.as_str());
-    let content_type = if type_name == Some("pbs") { "backup" } else { "images" };
+    let content_type =
+        if matches!(type_name, Some("pbs" | "restic")) { "backup" } else { "images" };
     let default_content = ("content".to_owned(), content_type.to_owned());
     // A matcher without conditions would send every sign-in and every write.
     let default_severities = ("match-severity".to_owned(), "warning,error".to_owned());

@@ -4,16 +4,15 @@
 use std::fs::File;
 use std::sync::mpsc::Receiver;
 
-use peerage_guest::vm::{BackupName, BackupOrder, BackupRef, RestoreOptions, VmDetails, VmId};
+use peerage_guest::vm::{BackupRef, RestoreOptions, VmDetails, VmId};
 use peerage_vm::Result;
 use peerage_vm::backup::Catalog;
 
-use super::storage_thread::StorageThread;
+use super::draft::Draft;
 use crate::worker::Worker;
 
 /// Writes and commits the backup of a locked guest.
-pub(crate) type WriteBackup<'a> =
-    Box<dyn FnOnce(&StorageThread, &Catalog) -> Result<BackupName> + 'a>;
+pub(crate) type WriteBackup<'a> = Box<dyn FnOnce(&Draft<'_>, &Catalog) -> Result<()> + 'a>;
 
 /// Where a restore reads its backup.
 pub(crate) enum BackupSource {
@@ -27,11 +26,10 @@ pub(crate) trait BackupContents {
     fn check(&self, worker: &Worker, id: &VmId) -> Result<()>;
 
     /// Locks the guest. Returns what backs it up, and the lock to hold until then.
-    fn lock<'a>(
-        &self,
-        worker: &'a Worker,
-        order: &'a BackupOrder,
-    ) -> Result<(WriteBackup<'a>, File)>;
+    fn lock<'a>(&self, worker: &'a Worker, id: &VmId) -> Result<(WriteBackup<'a>, File)>;
+
+    /// Returns whether a guest that was restored and started shows signs of life.
+    fn has_booted(&self, worker: &Worker, id: &VmId) -> Result<bool>;
 
     fn restore(
         &self,

@@ -7,14 +7,14 @@
 
 use peerage_guest::vm::BackupName;
 use peerage_inventory::Kind;
-use peerage_vm::backup::{BackupFile, Catalog, CatalogEntry, Manifest, SavedGuest};
+use peerage_vm::backup::{BackupFile, Catalog, CatalogEntry, Manifest, SavedGuest, data_files};
 use peerage_vm::format::NEWEST_FORMAT;
 use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::repository::{CHECKSUMS, MANIFEST, Repository, VERDICT, Verdict, data_files};
+use super::repository::{CHECKSUMS, MANIFEST, Repository, VERDICT, Verdict};
 use crate::error::{AtPath as _, optional};
 use crate::storage::files;
 

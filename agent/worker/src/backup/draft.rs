@@ -11,14 +11,15 @@ use peerage_vm::backup::{Catalog, Manifest, SavedGuest, backup_name};
 use peerage_vm::format::FIRST_FORMAT;
 use tracing::{info, warn};
 
-use super::storage_thread::StorageThread;
+use super::destination::Destination;
+use super::steps::Step;
 use crate::worker::{Worker, now_ms};
 
 /// A backup that has a name, and is not committed yet.
-pub(super) struct Draft<'a> {
+pub(crate) struct Draft<'a> {
     pub(super) worker: &'a Worker,
     pub(super) order: &'a BackupOrder,
-    pub(super) storage: &'a StorageThread,
+    pub(super) destination: &'a Destination<'a>,
     pub(super) name: BackupName,
     time_ms: u64,
 }
@@ -28,15 +29,15 @@ impl<'a> Draft<'a> {
     pub(super) fn begin(
         worker: &'a Worker,
         order: &'a BackupOrder,
-        storage: &'a StorageThread,
+        destination: &'a Destination<'a>,
+        taken_names: &[BackupName],
     ) -> Result<Self> {
-        let taken_names = storage.run(|repository| repository.names())?;
         loop {
             let time_ms = now_ms();
             let name = backup_name(&worker.context.cluster, time_ms)?;
             if !taken_names.contains(&name) {
                 info!(vm = %order.vm, backup = %name, "backup begun");
-                return Ok(Self { worker, order, storage, name, time_ms });
+                return Ok(Self { worker, order, destination, name, time_ms });
             }
             worker.channel.check_cancelled()?;
             thread::sleep(Duration::from_millis(1000 - time_ms % 1000));
@@ -75,25 +76,13 @@ impl<'a> Draft<'a> {
             Ok(()) => info!(vm = %self.order.vm, backup = %self.name, "backup committed"),
             Err(error) => {
                 warn!(vm = %self.order.vm, backup = %self.name, %error, "backup failed");
-                self.discard();
+                self.destination.discard(&self.name);
             }
         }
         committed
     }
 
     fn commit(&self, manifest: Manifest) -> Result<()> {
-        let name = self.name.clone();
-        self.storage.run(move |repository| {
-            repository.check_images(&name, &manifest)?;
-            repository.commit(&name, &manifest)
-        })
-    }
-
-    fn discard(&self) {
-        let name = self.name.clone();
-        // The next backup repeats a failed cleanup.
-        if let Err(error) = self.storage.clean_up(move |repository| repository.discard(&name)) {
-            warn!(vm = %self.order.vm, %error, "cannot discard the failed backup");
-        }
+        self.destination.run(Step::Commit(self.name.clone(), manifest.into()))
     }
 }

@@ -24,7 +24,13 @@ pub(super) fn verify_and_prune(
     let cluster = &catalog.check(new_backup)?.origin.cluster;
     let mut due = due_for_verification(&catalog, cluster, job);
     let is_deferred = catalog.defers_pruning(job, new_backup);
-    let expired = if is_deferred { Vec::new() } else { catalog.expired(job, new_backup) };
+    let mut expired = if is_deferred { Vec::new() } else { catalog.expired(job, new_backup) };
+    if !expired.is_empty()
+        && let Some(Err(why)) = repository.mirror.as_ref().map(|mirror| mirror.check_can_delete())
+    {
+        repository.channel.report(why);
+        expired.clear();
+    }
     if !expired.is_empty() {
         // An earlier verdict does not show that the files are still intact.
         due.extend(catalog.lineage(new_backup).cloned());
@@ -73,9 +79,21 @@ fn prune(repository: &mut Repository, job: &JobOrder, new_backup: &BackupName) -
         Err(why) => return Err(why),
     }
 
-    for name in repository.catalog()?.expired(job, new_backup) {
+    let expired = repository.catalog()?.expired(job, new_backup);
+    for name in &expired {
         repository.channel.report(format_args!("pruning the backup {name}"));
-        repository.delete(&name)?;
+        if repository.mirror.is_none() {
+            repository.delete(name)?;
+        }
+    }
+    if let Some(mirror) = &repository.mirror
+        && let Err(why) = mirror.expire(&repository.vm, &expired)
+    {
+        if mirror.check_can_delete().is_ok() {
+            return Err(why);
+        }
+        // An append-only server is a choice, and no failure of the job.
+        repository.channel.warn(why);
     }
     Ok(())
 }

@@ -52,13 +52,17 @@ mod container;
 mod contents;
 mod copy;
 mod create;
+mod destination;
 mod draft;
 mod maintenance;
 mod nbd;
+mod offsite;
+mod offsite_repository;
 mod remote;
 pub(crate) mod repository;
 mod requests;
 mod restore;
+mod steps;
 mod storage_thread;
 #[cfg(test)]
 mod tests;

@@ -7,23 +7,25 @@
 
 use std::fs::{File, TryLockError};
 use std::io::{Read as _, Write as _};
+use std::os::fd::OwnedFd;
+use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use peerage_guest::vm::{BackupName, StorageUse, VmError, VmErrorKind, VmId};
-use peerage_vm::backup::{BackupFile, Manifest, ROOTFS_FILE, disk_file};
+use peerage_vm::backup::{BackupFile, Manifest, data_files, disk_file};
 use peerage_vm::format::Stored as _;
-use peerage_vm::plan::DISKS_MAX;
 use peerage_vm::spec::{Disk, FileRef, StorageDir};
 use peerage_vm::{Result, fail};
 use rustix::fs::{OFlags, renameat};
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
+use super::offsite::Mirror;
 use crate::channel::Channel;
 use crate::error::AtPath as _;
 use crate::image_tool::ImageTool;
-use crate::records::state_files::{FILE_BYTES_MAX, FIRMWARE_FILES};
+use crate::records::state_files::FILE_BYTES_MAX;
 use crate::state::durable;
 use crate::storage::files::IfMissing;
 use crate::storage::{files, locations};
@@ -45,7 +47,10 @@ pub(super) struct Verdict {
 /// The backups of one VM on one storage.
 pub(super) struct Repository {
     vm_dir: FileRef,
+    pub(super) storage: String,
     pub(super) vm: VmId,
+    /// For a restic storage, the mirror that `vm_dir` is in.
+    pub(super) mirror: Option<Arc<Mirror>>,
     /// The VM's lock file on the storage, which stays locked for as long as it is kept here.
     lock: Option<File>,
     pub(super) channel: Arc<Channel>,
@@ -65,9 +70,29 @@ pub(super) fn root_dir(worker: &Worker, storage: &str) -> Result<FileRef> {
 
 impl Repository {
     pub(super) fn new(worker: &Worker, storage: &str, vm: &VmId) -> Result<Self> {
-        let FileRef { dir, file } = root_dir(worker, storage)?;
+        Self::with_mirror(
+            worker,
+            storage,
+            vm,
+            Mirror::find(worker, storage, Some(vm))?.map(Arc::new),
+        )
+    }
+
+    /// Like [`new`](Self::new), with the storage's mirror, which several repositories can share.
+    pub(super) fn with_mirror(
+        worker: &Worker,
+        storage: &str,
+        vm: &VmId,
+        mirror: Option<Arc<Mirror>>,
+    ) -> Result<Self> {
+        let FileRef { dir, file } = match &mirror {
+            Some(mirror) => mirror.root(),
+            None => root_dir(worker, storage)?,
+        };
         Ok(Self {
             vm_dir: dir.file(format!("{file}/{vm}")),
+            storage: storage.to_owned(),
+            mirror,
             vm: vm.clone(),
             lock: None,
             channel: worker.channel.clone(),
@@ -83,7 +108,21 @@ impl Repository {
     }
 
     pub(super) fn file(&self, backup: &BackupName, name: &str) -> FileRef {
-        self.vm_dir.dir.file(format!("{}/{backup}/{name}", self.vm_dir.file))
+        match self.mounted_dir(backup) {
+            Some(dir) if ![MANIFEST, CHECKSUMS, VERDICT].contains(&name) => {
+                dir.file(format!("{backup}/{name}"))
+            }
+            _ => self.vm_dir.dir.file(format!("{}/{backup}/{name}", self.vm_dir.file)),
+        }
+    }
+
+    /// Returns the directory that has the data of a backup in place of its mirror.
+    fn mounted_dir(&self, backup: &BackupName) -> Option<StorageDir> {
+        self.mirror.as_ref()?.data_dir(backup)
+    }
+
+    pub(super) fn open_dir(&self) -> Result<OwnedFd> {
+        files::open_dir(&self.vm_dir.dir, &self.vm_dir.file, IfMissing::Fail)
     }
 
     /// Returns the same file as `file`, but with the VM's directory as its root instead of the
@@ -91,7 +130,7 @@ impl Repository {
     /// when the VM's directory is copied elsewhere.
     pub(super) fn image_file(&self, backup: &BackupName, name: &str) -> FileRef {
         let vm_dir = StorageDir { root: self.vm_dir.path(), ..self.vm_dir.dir.clone() };
-        vm_dir.file(format!("{backup}/{name}"))
+        self.mounted_dir(backup).unwrap_or(vm_dir).file(format!("{backup}/{name}"))
     }
 
     /// Returns the name by which a disk's image in `backup` refers to its image in `base`.
@@ -150,6 +189,9 @@ impl Repository {
 
     /// Returns the names of all directories of backups, whole or not, the oldest first.
     pub(super) fn names(&self) -> Result<Vec<BackupName>> {
+        if let Some(mirror) = &self.mirror {
+            return mirror.names(&self.vm, &|| self.note_progress_and_check_cancelled());
+        }
         let entries = files::list(&self.vm_dir.dir, &self.vm_dir.file)?;
         Ok(entries.iter().filter_map(|entry| entry.parse().ok()).collect())
     }
@@ -181,7 +223,8 @@ impl Repository {
 
     /// Creates the directory of a backup, marked as incomplete.
     pub(super) fn begin(&self, name: &BackupName) -> Result<()> {
-        self.write(name, INCOMPLETE_MARK, &[]).map(drop)
+        self.write(name, INCOMPLETE_MARK, &[])?;
+        self.mirror.as_ref().map_or(Ok(()), |mirror| mirror.stage(&self.vm, name))
     }
 
     /// Commits a backup: writes the manifest into the mark, and then renames the mark.
@@ -204,6 +247,9 @@ impl Repository {
     /// Deletes a committed backup. Its manifest first becomes the mark again, so that a crash
     /// leaves an incomplete backup and not a damaged one.
     pub(super) fn delete(&self, name: &BackupName) -> Result<()> {
+        if let Some(mirror) = &self.mirror {
+            return mirror.forget(&self.vm, slice::from_ref(name));
+        }
         self.rename_and_sync(name, MANIFEST, INCOMPLETE_MARK)?;
         self.discard(name)
     }
@@ -248,13 +294,6 @@ pub(super) fn unreadable_manifest(name: &BackupName) -> VmError {
         "the manifest of the backup {name} cannot be read, so no older backup is deleted: repair \
          or remove it"
     ))
-}
-
-/// Returns the names that a manifest can list.
-pub(super) fn data_files() -> impl Iterator<Item = String> {
-    let disks = (0..DISKS_MAX).map(|index| format!("disk{index}.qcow2"));
-    let firmware = FIRMWARE_FILES.map(|(_, name)| name.to_owned());
-    disks.chain(firmware).chain([ROOTFS_FILE.to_owned()])
 }
 
 /// Returns a line in the format of `b3sum`.

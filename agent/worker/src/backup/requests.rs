@@ -2,6 +2,7 @@
 //!
 //! A *repository* is the directory with one VM's backups, and its *catalog* is the list of them.
 
+use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
@@ -12,6 +13,8 @@ use tracing::warn;
 
 use super::backend::{BackupContents, BackupSource};
 use super::create::create;
+use super::destination::receive;
+use super::offsite::Mirror;
 use super::repository::{Repository, root_dir, unreadable_manifest};
 use super::storage_thread::StorageThread;
 use crate::storage::files;
@@ -42,7 +45,14 @@ pub(crate) fn serve(
             contents.send(worker, &id, &frames).map(|()| BackupReport::default())
         }
         BackupRequest::List(storage, vm) => list(worker, &storage, vm.as_deref()),
-        BackupRequest::Create(order) => create(worker, contents, &order),
+        BackupRequest::Create(order) => create(worker, contents, &order, frames),
+        BackupRequest::Receive(storage, vm) => receive(worker, &storage, &vm, &frames),
+        BackupRequest::KeepUp { storage, prunes } => {
+            if let Some(mirror) = Mirror::find(worker, &storage, None)? {
+                mirror.keep_up(prunes)?;
+            }
+            Ok(BackupReport::default())
+        }
         BackupRequest::Verify(id) => {
             let storage = StorageThread::start(worker, &id.storage, &id.uuid)?;
             storage.run(move |repository| verify(repository, &id, mode))
@@ -59,18 +69,21 @@ pub(crate) fn serve(
 ///
 /// This needs no storage thread: the agent's timeout ends this worker if the storage hangs.
 fn list(worker: &Worker, storage: &str, vm: Option<&str>) -> Result<BackupReport> {
-    let root = root_dir(worker, storage)?;
-    let started_at = Instant::now();
-
-    // Each directory is named after a UUID. To find a name, all of them have to be read.
-    let (ids, name_filter) = match vm.and_then(|vm| vm.to_ascii_lowercase().parse::<VmId>().ok()) {
-        Some(id) => (vec![id], None),
-        None => {
+    let uuid = vm.and_then(|vm| vm.to_ascii_lowercase().parse::<VmId>().ok());
+    let name_filter = vm.filter(|_| uuid.is_none());
+    let mirror = Mirror::find(worker, storage, uuid.as_ref())?.map(Arc::new);
+    let ids = match (uuid, &mirror) {
+        (Some(id), _) => vec![id],
+        (None, Some(mirror)) => mirror.guests(name_filter)?,
+        // Each directory is named after a UUID. To find a name, all of them have to be read.
+        (None, None) => {
+            let root = root_dir(worker, storage)?;
             let entries = files::list(&root.dir, &root.file)?;
-            (entries.iter().filter_map(|entry| entry.parse().ok()).collect(), vm)
+            entries.iter().filter_map(|entry| entry.parse().ok()).collect()
         }
     };
 
+    let started_at = Instant::now();
     let mut report = BackupReport::default();
     for (position, id) in ids.iter().enumerate() {
         let is_at_limit =
@@ -79,7 +92,7 @@ fn list(worker: &Worker, storage: &str, vm: Option<&str>) -> Result<BackupReport
         if position > 0 && is_at_limit {
             return Ok(BackupReport { is_partial: true, ..report });
         }
-        let repository = Repository::new(worker, storage, id)?;
+        let repository = Repository::with_mirror(worker, storage, id, mirror.clone())?;
         match filtered_catalog(&repository, name_filter) {
             Ok(catalog) => report.backups.extend(catalog.to_api(storage, id)),
             // Among several VMs, one with an unreadable directory must not hide the others.
@@ -128,6 +141,9 @@ fn verify(repository: &mut Repository, id: &BackupRef, mode: RunMode) -> Result<
 
 /// Deletes a backup, unless another backup is or may be based on it.
 fn remove(repository: &mut Repository, id: &BackupRef, mode: RunMode) -> Result<BackupReport> {
+    if let Some(mirror) = &repository.mirror {
+        mirror.check_can_delete()?;
+    }
     repository.lock_for_deletion()?;
     let mut catalog = repository.catalog()?;
 

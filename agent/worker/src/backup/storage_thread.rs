@@ -13,8 +13,10 @@ use peerage_guest::vm::VmId;
 use peerage_vm::{Result, fail};
 use tracing::Span;
 
+use super::offsite::Mirror;
 use super::repository::Repository;
 use crate::channel::Channel;
+use crate::error::OrLog as _;
 use crate::worker::Worker;
 
 /// How long the cleanup after a failure may stall. The next backup removes what is left.
@@ -29,6 +31,7 @@ pub(crate) struct StorageThread {
     channel: Arc<Channel>,
     /// Tasks set this flag whenever the storage answers, and the main thread clears it.
     has_progressed: Arc<AtomicBool>,
+    mirror: Option<Arc<Mirror>>,
     storage_id: String,
     stall_timeout: Duration,
 }
@@ -39,6 +42,7 @@ impl StorageThread {
         let mut repository = Repository::new(worker, storage, vm)?;
         let (tasks, queue) = mpsc::channel::<Task>();
         let has_progressed = repository.has_progressed.clone();
+        let mirror = repository.mirror.clone();
         let span = Span::current();
         thread::spawn(move || {
             let _entered = span.enter();
@@ -50,6 +54,7 @@ impl StorageThread {
             tasks,
             channel: worker.channel.clone(),
             has_progressed,
+            mirror,
             storage_id: storage.to_owned(),
             stall_timeout: worker.policy.stall_timeout(),
         })
@@ -122,6 +127,20 @@ impl StorageThread {
                     self.storage_id
                 );
             }
+        }
+    }
+}
+
+impl Drop for StorageThread {
+    /// Ends restic's mount and its lock, which would outlast the process.
+    fn drop(&mut self) {
+        if let Some(mirror) = &self.mirror {
+            let mirror = mirror.clone();
+            let close = move |_: &mut Repository| {
+                mirror.reset();
+                Ok(())
+            };
+            self.clean_up(close).or_log("cannot end restic");
         }
     }
 }

@@ -1,25 +1,23 @@
 //! Copies a VM's disks and firmware files to a new backup, and commits or discards that backup.
 //!
 //! `vm` calls this on the VM's node, under the VM's lock. The *export* is QEMU's NBD view of
-//! the disks at one point in time. The closures for `storage` run on the storage thread.
+//! the disks at one point in time. The destination reads it.
 //!
 //! While the export lasts, QEMU saves the data that the guest overwrites in *scratch space*. The
 //! copy gives up before that space runs out, because the VM would then be paused.
 
 use std::collections::BTreeMap;
-use std::os::unix::net::UnixStream;
 
-use peerage_guest::vm::{BackupName, Consistency};
+use peerage_guest::vm::Consistency;
+use peerage_vm::Result;
 use peerage_vm::backup::{BackupFile, Manifest, disk_file};
-use peerage_vm::spec::{Disk, VmSpec};
-use peerage_vm::{Result, fail};
+use peerage_vm::spec::VmSpec;
 use tracing::info;
 
-use super::copy::{copy_disk, read_error};
+use super::copy::DiskCopy;
 use super::draft::Draft;
-use super::nbd::NbdClient;
-use super::repository::Repository;
-use crate::export::{Export, ExportNames, Freeze};
+use super::steps::Step;
+use crate::export::{Export, Freeze};
 use crate::records::state_files::StateFiles;
 use crate::vm::Vm;
 
@@ -51,7 +49,7 @@ impl Transfer<'_> {
         export: &Export<'_>,
         mut manifest: Manifest,
     ) -> Result<Manifest> {
-        let Draft { worker, order, name, .. } = self.draft;
+        let Draft { worker, order, destination, name, .. } = self.draft;
         // Freezing the guest's file systems makes them consistent at the start of the export.
         let freeze = if order.freezes { Freeze::IfPossible } else { Freeze::Never };
         let consistency = export.begin(manifest.bitmap.as_deref(), freeze)?;
@@ -69,14 +67,19 @@ impl Transfer<'_> {
         let mut finished_bytes = 0;
         for disk in disks {
             worker.channel.report(format_args!("backing up {} ({})", disk.name(), disk.chain.size));
-            let disk_copy = DiskCopy {
-                disk: disk.clone(),
-                backup: name.clone(),
-                base: manifest.origin.parent.clone(),
-                finished_bytes,
-                total_bytes,
-            };
-            let file = self.copy_on_storage_thread(export, disk_copy)?;
+            let file = export.read_disk(disk, |stream, names| {
+                let copy = DiskCopy {
+                    disk: disk.clone(),
+                    export: names.export,
+                    bitmap: names.bitmap,
+                    backup: name.clone(),
+                    base: manifest.origin.parent.clone(),
+                    finished_bytes,
+                    total_bytes,
+                };
+                let step = Step::CopyDisk(copy.into());
+                destination.run_while(|| export.check_scratch_space(), step, Some(stream))
+            })?;
             manifest.files.insert(disk_file(disk), file);
             finished_bytes += disk.chain.size.0;
         }
@@ -87,73 +90,8 @@ impl Transfer<'_> {
     /// Returns their lengths and checksums, by file name.
     fn create_with_firmware(&self, export: &Export<'_>) -> Result<BTreeMap<String, BackupFile>> {
         let firmware = StateFiles::read_firmware(self.draft.worker, self.spec)?.into_named();
-        let backup = self.draft.name.clone();
-        self.draft.storage.run_while(
-            || export.check_scratch_space(),
-            move |repository| {
-                repository.begin(&backup)?;
-                let mut files = BTreeMap::new();
-                for (file_name, bytes) in firmware {
-                    let file = repository.write(&backup, file_name, &bytes)?;
-                    files.insert(file_name.to_owned(), file);
-                }
-                Ok(files)
-            },
-        )
+        let files = firmware.into_iter().map(|(name, bytes)| (name.to_owned(), bytes)).collect();
+        let step = Step::Begin { name: self.draft.name.clone(), files };
+        self.draft.destination.run_while(|| export.check_scratch_space(), step, None)
     }
-
-    fn copy_on_storage_thread(
-        &self,
-        export: &Export<'_>,
-        disk_copy: DiskCopy,
-    ) -> Result<BackupFile> {
-        let disk = disk_copy.disk.clone();
-        export.read_disk(&disk, |stream, names| {
-            self.draft.storage.run_while(
-                || export.check_scratch_space(),
-                move |repository| disk_copy.run(repository, stream, &names),
-            )
-        })
-    }
-}
-
-/// What the storage thread needs to copy one disk.
-struct DiskCopy {
-    disk: Disk,
-    backup: BackupName,
-    /// The backup on which an incremental backup is based.
-    base: Option<BackupName>,
-    /// The size of the disks that were copied before this one, for the progress report.
-    finished_bytes: u64,
-    total_bytes: u64,
-}
-
-impl DiskCopy {
-    /// Reads the disk over `stream`. With a dirty bitmap, only the changes are copied.
-    fn run(
-        &self,
-        repository: &Repository,
-        stream: UnixStream,
-        names: &ExportNames,
-    ) -> Result<BackupFile> {
-        let Self { disk, backup, base, .. } = self;
-        let client = open_export(stream, disk, names)?;
-        let target = repository.image_file(backup, &disk_file(disk));
-        let backing = base.as_ref().map(|base| repository.backing_name(backup, base, disk));
-        copy_disk(client, &target, backing, |offset| {
-            let copied_bytes = (self.finished_bytes + offset).min(self.total_bytes);
-            repository.channel.progress(copied_bytes, self.total_bytes);
-            repository.note_progress_and_check_cancelled()
-        })
-    }
-}
-
-/// Opens the NBD export of a disk, and checks that it has the size in the spec.
-fn open_export(stream: UnixStream, disk: &Disk, names: &ExportNames) -> Result<NbdClient> {
-    let client =
-        NbdClient::open(stream, &names.export, names.bitmap.as_deref()).map_err(read_error)?;
-    if client.size != disk.chain.size.0 {
-        fail!(Failed, "{} was resized outside of peerage: stop and start the VM", disk.name());
-    }
-    Ok(client)
 }

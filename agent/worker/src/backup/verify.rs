@@ -29,6 +29,9 @@ impl Repository {
     pub(super) fn lock_and_verify(&mut self, name: &BackupName, mode: RunMode) -> Result<Catalog> {
         self.lock_for_reading();
         let mut catalog = self.catalog()?;
+        if let Some(mirror) = &self.mirror {
+            mirror.open_for_reading(&self.vm, name)?;
+        }
         if mode == RunMode::Real {
             let lineage: Vec<BackupName> = catalog.lineage(name).cloned().collect();
             self.verify(&mut catalog, &lineage)?;
@@ -39,6 +42,15 @@ impl Repository {
     /// Verifies the files of these backups, but not those of their bases. Damage is not an error:
     /// each verdict is recorded in `catalog`, and in a file beside the backup.
     pub(super) fn verify(&self, catalog: &mut Catalog, names: &[BackupName]) -> Result<()> {
+        if let Some(mirror) = &self.mirror {
+            // The newest snapshot of a chain has all of it.
+            for name in catalog.0.keys().rev().filter(|name| names.contains(name)) {
+                if !mirror.is_open(name) {
+                    mirror.open_for_reading(&self.vm, name)?;
+                }
+            }
+        }
+
         let total = total_bytes(catalog, names);
         let mut done = 0;
         for (name, entry) in &mut catalog.0 {

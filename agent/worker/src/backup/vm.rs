@@ -8,7 +8,7 @@
 use std::fs::File;
 use std::sync::mpsc::Receiver;
 
-use peerage_guest::vm::{BackupName, BackupOrder, BackupRef, RestoreOptions, VmDetails, VmId};
+use peerage_guest::vm::{BackupRef, RestoreOptions, VmDetails, VmId};
 use peerage_vm::backup::{Catalog, SavedGuest};
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
@@ -16,7 +16,6 @@ use peerage_vm::{Result, fail};
 use super::backend::{BackupContents, BackupSource, WriteBackup};
 use super::bitmaps::{BaseBackup, DiskBitmaps};
 use super::draft::Draft;
-use super::storage_thread::StorageThread;
 use super::transfer::Transfer;
 use super::{remote, restore};
 use crate::export::{Export, check_io_threads};
@@ -34,13 +33,14 @@ impl BackupContents for VmBackups {
         vm.check_own_disks()
     }
 
-    fn lock<'a>(
-        &self,
-        worker: &'a Worker,
-        order: &'a BackupOrder,
-    ) -> Result<(WriteBackup<'a>, File)> {
-        let (vm, lock) = lock_vm(worker, &order.vm, LockMode::Exclusive)?;
-        Ok((Box::new(move |storage, catalog| back_up(worker, &vm, order, storage, catalog)), lock))
+    fn lock<'a>(&self, worker: &'a Worker, id: &VmId) -> Result<(WriteBackup<'a>, File)> {
+        let (vm, lock) = lock_vm(worker, id, LockMode::Exclusive)?;
+        Ok((Box::new(move |draft, catalog| back_up(&vm, draft, catalog)), lock))
+    }
+
+    fn has_booted(&self, worker: &Worker, id: &VmId) -> Result<bool> {
+        const PING_TIMEOUT_S: u32 = 3;
+        Ok(worker.hypervisor.run_in_guest(id, "guest-ping", PING_TIMEOUT_S).is_ok())
     }
 
     fn restore(
@@ -59,20 +59,14 @@ impl BackupContents for VmBackups {
 }
 
 /// Exports the disks, copies them and commits the backup. The caller holds the VM's lock.
-fn back_up(
-    worker: &Worker,
-    vm: &Vm,
-    order: &BackupOrder,
-    storage: &StorageThread,
-    catalog: &Catalog,
-) -> Result<BackupName> {
+fn back_up(vm: &Vm, draft: &Draft<'_>, catalog: &Catalog) -> Result<()> {
+    let Draft { worker, order, .. } = *draft;
     check_io_threads(worker, vm)?;
     let spec = spec_to_back_up(worker, vm)?;
     warn_of_omissions(worker, vm, &spec)?;
-    let draft = Draft::begin(worker, order, storage)?;
 
     let editor = DiskEditor::new(worker, &order.vm)?;
-    let bitmaps = DiskBitmaps::inspect(&editor, &spec, &order.storage)?;
+    let bitmaps = DiskBitmaps::inspect(&editor, &spec, &order.place())?;
 
     let possible_base = bitmaps.find_base(catalog, &worker.context.cluster, &draft.name);
     // Even a full backup keeps this bitmap until the commit, so that a failure does not prevent
@@ -90,13 +84,13 @@ fn back_up(
 
     // The export is QEMU's view of the disks at one point in time.
     let export = Export::new(worker, &editor, &spec, base.map(|base| base.bitmap))?;
-    Transfer { draft: &draft, vm, spec: &spec }.copy_and_commit(export, manifest)?;
+    Transfer { draft, vm, spec: &spec }.copy_and_commit(export, manifest)?;
 
     // A failure here is only a warning, because the next backup also removes the old bitmap.
     if let Err(why) = bitmaps.remove_all_except(new_bitmap.as_deref()) {
         worker.channel.warn_of_error(&order.vm, &why);
     }
-    Ok(draft.name)
+    Ok(())
 }
 
 /// Returns the VM's spec with only the disks that go into a backup.

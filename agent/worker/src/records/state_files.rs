@@ -13,6 +13,7 @@ use std::io::{Read as _, Write as _};
 
 use data_encoding::BASE64;
 use peerage_guest::vm::VmId;
+use peerage_vm::backup::{NVRAM_FILE, TPM_FILE};
 use peerage_vm::domain::Domain;
 use peerage_vm::format::{Stored, lowest_format_of};
 use peerage_vm::image::header::check_qcow2;
@@ -132,7 +133,7 @@ fn check_nvram(spec: &VmSpec, bytes: &[u8]) -> Result<()> {
 
 /// The names of the files in a backup.
 pub(crate) const FIRMWARE_FILES: [(Kind, &str); 2] =
-    [(Kind::Nvram, "nvram.fd"), (Kind::Tpm, "tpm2-00.permall")];
+    [(Kind::Nvram, NVRAM_FILE), (Kind::Tpm, TPM_FILE)];
 
 impl StateFiles {
     /// Returns the firmware files, each with its name in a backup.

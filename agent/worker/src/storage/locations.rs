@@ -9,6 +9,7 @@ use std::path::Path;
 use peerage_guest::vm::{ImageRef, RbdBackend, StorageBackend, StorageUse, VmId, VmStorage};
 use peerage_helper::files::nofollow::resolve_configured_path;
 use peerage_helper::vms::VmPolicy;
+use peerage_storage::ResticRepository;
 use peerage_vm::spec::{FileRef, LogicalVolume, StorageDir, Volume, ZfsVolume};
 use peerage_vm::{Result, fail};
 
@@ -118,6 +119,9 @@ fn allowed_location<'s>(worker: &Worker, storage: &'s VmStorage) -> Option<&'s s
             let is_plain = is_plain_name(pool) && data_pool.as_deref().is_none_or(is_plain_name);
             if is_plain && allows_type(policy, "rbd") { Some(pool.as_str()) } else { None }
         }
+        StorageBackend::Restic { repository } => {
+            allows_type(policy, ResticRepository::TYPE).then_some(repository.as_str())
+        }
         StorageBackend::Unsupported => None,
     }
 }
@@ -203,7 +207,9 @@ pub(crate) fn disk_volume(worker: &Worker, id: &str, vm: &VmId, index: u8) -> Re
             Ok(Volume::Logical(LogicalVolume { storage: Some(id.to_owned()), group, pool, name }))
         }
         // `find` has refused an unsupported storage.
-        StorageBackend::Directory { .. } | StorageBackend::Unsupported => {
+        StorageBackend::Directory { .. }
+        | StorageBackend::Restic { .. }
+        | StorageBackend::Unsupported => {
             let FileRef { dir, file } = content_dir(worker, id, StorageUse::Disks)?;
             Ok(Volume::File(dir.file(format!("{file}/{vm}/disk{index}.qcow2"))))
         }

@@ -6,6 +6,7 @@ use data_encoding::HEXLOWER;
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Edit, Path, Replica};
 use peerage_settings::system_record;
+use peerage_types::id::NodeId;
 use peerage_types::time::is_in_future;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -38,6 +39,19 @@ pub struct BackupJob {
     /// The digest of the storage's location when the job was last written, so that a user who may
     /// edit storages cannot redirect it.
     pub location: String,
+    /// The nodes whose storage gets the backups: the first that is not the guest's own. If there is
+    /// none, that is the guest's node, or else one that has the storage.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nodes: Vec<NodeId>,
+    /// The ID of the restic storage that gets a copy of each backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_to: Option<String>,
+    /// Like `location`, for that storage.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub copy_location: String,
+    /// After how many days a guest's backup is booted again, to test it. 0 for never.
+    #[serde(default)]
+    pub boot_days: u16,
     /// Which of its backups are kept.
     pub retention: Retention,
     /// After how many days a backup is verified again. 0 for no verification.

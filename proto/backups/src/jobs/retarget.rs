@@ -21,7 +21,10 @@ pub fn retarget_edits(replica: &Replica, old: &str, new: &str) -> Vec<(Path, Edi
 }
 
 /// Returns the job with `node:new` in place of `node:old` in its filters.
-pub fn retarget_job(job: BackupJob, old: &str, new: &str) -> BackupJob {
+pub fn retarget_job(mut job: BackupJob, old: &str, new: &str) -> BackupJob {
+    for node in job.nodes.iter_mut().filter(|node| node.to_string() == old) {
+        *node = new.parse().unwrap_or(*node);
+    }
     BackupJob {
         target: retarget_filter(&job.target, old, new),
         exclude: retarget_filter(&job.exclude, old, new),

@@ -138,6 +138,15 @@ pub enum BackupRequest {
     RestoreFrom(BackupRef, RestoreOptions, String),
     /// Verifies a backup, and sends it to the worker that restores it on another node.
     Send(BackupRef),
+    /// Stores the backup that another node's worker makes of this guest, on the storage with this ID.
+    Receive(String, VmId),
+    /// Forgets the expired backups of a restic storage, and cleans this node's mirror of it.
+    KeepUp {
+        /// The ID of the storage.
+        storage: String,
+        /// Whether it is this node's turn to free the space of forgotten backups.
+        prunes: bool,
+    },
 }
 
 impl BackupRequest {
@@ -152,7 +161,8 @@ impl BackupRequest {
     /// Returns the guest that it is about, unless it only lists backups.
     pub fn guest(&self) -> Option<&VmId> {
         match self {
-            Self::List(..) => None,
+            Self::List(..) | Self::KeepUp { .. } => None,
+            Self::Receive(_, vm) => Some(vm),
             Self::Create(order) => Some(&order.vm),
             Self::Verify(id)
             | Self::Remove(id)
@@ -165,7 +175,10 @@ impl BackupRequest {
     /// Returns the ID of the backups' storage.
     pub fn storage(&self) -> &str {
         match self {
-            Self::List(storage, _) | Self::Create(BackupOrder { storage, .. }) => storage,
+            Self::List(storage, _)
+            | Self::Receive(storage, _)
+            | Self::KeepUp { storage, .. }
+            | Self::Create(BackupOrder { storage, .. }) => storage,
             Self::Verify(id)
             | Self::Remove(id)
             | Self::Restore(id, _)
@@ -182,6 +195,8 @@ pub struct BackupOrder {
     pub vm: VmId,
     /// The ID of the storage.
     pub storage: String,
+    /// The ID of the node whose storage gets it, if that is another node.
+    pub stored_on: Option<String>,
     /// Whether to make a full backup, which begins a new chain of incremental backups.
     pub is_full: bool,
     /// Whether to freeze the guest's file systems.
@@ -190,8 +205,19 @@ pub struct BackupOrder {
     pub job: Option<JobOrder>,
 }
 
+impl BackupOrder {
+    /// Returns a name for the place that has its own chain of backups. A storage that is not shared is
+    /// another place on each node.
+    pub fn place(&self) -> String {
+        match &self.stored_on {
+            Some(node) => format!("{}@{node}", self.storage),
+            None => self.storage.clone(),
+        }
+    }
+}
+
 /// The settings of the scheduled job for which a backup is made.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobOrder {
     /// The job's ID.
     pub id: String,
@@ -204,6 +230,11 @@ pub struct JobOrder {
     pub zone: String,
     /// After how many days the job's backups are verified again. 0 for no verification.
     pub verify_days: u16,
+    /// The ID of the restic storage that gets a copy.
+    pub copy_to: Option<String>,
+    /// The IDs of the clusters that this one has replaced. Their backups by this job are pruned too.
+    #[serde(default)]
+    pub former_clusters: Vec<String>,
 }
 
 /// How a backup is restored.
@@ -250,6 +281,8 @@ pub struct BackupReport {
     pub is_partial: bool,
     /// The backup that was made.
     pub created: Option<BackupName>,
+    /// The report of the storage that has got a copy of it.
+    pub copy: Option<Box<Self>>,
     /// What has failed after the backup was made, or what a verification has found.
     pub problem: Option<String>,
 }

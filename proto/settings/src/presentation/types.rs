@@ -95,6 +95,7 @@ pub(super) const TYPES: &Labels = &[
             ("nfs", "NFS", "NFS"),
             ("pbs", "Proxmox Backup Server", "Proxmox Backup Server"),
             ("rbd", "RBD", "RBD"),
+            ("restic", "restic", "restic"),
             ("zfspool", "ZFS", "ZFS"),
         ],
     ),

@@ -2,8 +2,9 @@
 
 use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, document_type, help};
 use crate::format::{
-    BLOCK_SIZE, DIRECTORY, FINGERPRINT, HOST, ID, ISCSI_NAME, LINE, MOUNT_POINT_FLAG, OBJECT_NAME,
-    OPTION_LIST, PASSWORD, PORTAL, SECRET, STORAGE_DIRECTORY, SUBDIRECTORY, USER_NAME,
+    BLOCK_SIZE, CERTIFICATES, DIRECTORY, FINGERPRINT, HOST, ID, ISCSI_NAME, LINE, MOUNT_POINT_FLAG,
+    OBJECT_NAME, OPTION_LIST, PASSWORD, PORTAL, PROSE, RESTIC_ADDRESS, SECRET, STORAGE_DIRECTORY,
+    SUBDIRECTORY, USER_NAME,
 };
 
 pub(super) const STORAGE: Section = Section {
@@ -79,6 +80,7 @@ const TYPES: &[Type] = &[
         &[SERVER, PBS, RETENTION],
     ),
     document_type("rbd", "A Ceph RBD pool", "Ceph 區塊裝置集區", &[RBD, CEPH]),
+    document_type("restic", "An off-site repository of restic", "restic 異地儲存庫", &[RESTIC]),
     document_type("zfspool", "A ZFS pool or dataset", "ZFS 集區或資料集", &[ZFS]),
 ];
 
@@ -394,4 +396,57 @@ const PBS: &[Rule] = &[
         "The public key that recovers that key",
         "用於復原金鑰的公鑰",
     ),
+];
+
+const RESTIC: &[Rule] = &[
+    Rule::new(
+        "repository",
+        Kind::Text(RESTIC_ADDRESS),
+        "The address: s3:https://HOST/BUCKET, rest:https://HOST/PATH or sftp:USER@HOST:PATH",
+        "位址：s3:https://HOST/BUCKET、rest:https://HOST/PATH 或 sftp:USER@HOST:PATH",
+    )
+    .required()
+    .immutable(),
+    Rule::new(
+        "password",
+        Kind::Text(PASSWORD),
+        "The password that encrypts it; generated if unset",
+        "加密儲存庫的密碼；未設定時自動產生",
+    )
+    .secret(),
+    Rule::new(
+        "username",
+        Kind::Text(USER_NAME),
+        "The access key ID of S3, or the user of a REST server",
+        "S3 的存取金鑰 ID，或 REST 伺服器的使用者",
+    ),
+    Rule::new(
+        "secret-key",
+        Kind::Text(PASSWORD),
+        "The secret access key of S3, or that user's password",
+        "S3 的私密存取金鑰，或該使用者的密碼",
+    )
+    .secret(),
+    Rule::new("region", Kind::Text(OBJECT_NAME), "The region of S3", "S3 的區域"),
+    Rule::new(
+        "ca",
+        Kind::Text(CERTIFICATES),
+        "The root certificates of the server, if the host does not trust it",
+        "伺服器的根憑證（若主機不信任該伺服器）",
+    ),
+    Rule::new("ssh-key", Kind::Text(SECRET), "The private key for SFTP", "SFTP 的私密金鑰")
+        .secret(),
+    Rule::new(
+        "host-key",
+        Kind::Text(PROSE),
+        "The SFTP server's public key",
+        "SFTP 伺服器的公開金鑰",
+    ),
+    Rule::new(
+        "append-only",
+        Kind::Switch,
+        "The server refuses deletions, so nothing is pruned from here",
+        "伺服器拒絕刪除，因此不從此處修剪備份",
+    )
+    .with_default("false"),
 ];

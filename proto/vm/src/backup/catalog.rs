@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use peerage_guest::vm::{BackupName, BackupRef, ByteSize, VmBackup, VmId, printable};
+use serde::{Deserialize, Serialize};
 
 use super::manifest::{Manifest, SavedGuest};
 use crate::{Result, fail};
@@ -15,7 +16,7 @@ use crate::{Result, fail};
 pub const CHAIN_LENGTH_MAX: usize = 14;
 
 /// What was found of one backup.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct CatalogEntry {
     /// The file that describes the backup and names its parent, if that file can be read.
     pub manifest: Option<Manifest>,
@@ -27,7 +28,7 @@ pub struct CatalogEntry {
 }
 
 /// The backups by name. A name starts with its time, so the oldest backup comes first.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Catalog(pub BTreeMap<BackupName, CatalogEntry>);
 
 impl Catalog {

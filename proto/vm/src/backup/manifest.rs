@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::container::ContainerSpec;
 use crate::format::Stored;
-use crate::spec::{Disk, VmSpec};
+use crate::spec::{DISKS_MAX, Disk, VmSpec};
 use crate::{Result, fail};
 
 /// What a backup contains. It is written last, so a backup without one is incomplete.
@@ -60,6 +60,11 @@ pub struct SavedContainer {
 /// The file with a container's root file system.
 pub const ROOTFS_FILE: &str = "rootfs.tar.zst";
 
+/// The file with a VM's UEFI variables.
+pub const NVRAM_FILE: &str = "nvram.fd";
+/// The file with the state of a VM's TPM.
+pub const TPM_FILE: &str = "tpm2-00.permall";
+
 impl SavedGuest {
     /// Returns its UUID.
     pub fn id(&self) -> &VmId {
@@ -110,6 +115,12 @@ pub struct BackupFile {
     pub bytes: u64,
     /// Its checksum, in hex.
     pub blake3: String,
+}
+
+/// Returns the names that a manifest can list.
+pub fn data_files() -> impl Iterator<Item = String> {
+    let disks = (0..DISKS_MAX).map(|index| format!("disk{index}.qcow2"));
+    disks.chain([NVRAM_FILE, TPM_FILE, ROOTFS_FILE].map(str::to_owned))
 }
 
 /// Returns the name of a disk's file.

@@ -25,15 +25,19 @@ impl Catalog {
     /// Returns the backups to delete now that a job has made `new`. Children come before their
     /// parents, so an interrupted deletion breaks no chain.
     ///
-    /// Only the job's own backups in its own cluster expire. A backup that is dated after `new`
+    /// Only the job's own backups in its own and its former clusters expire. A backup that is dated after `new`
     /// shows a wrong clock: it stays, and does not count towards the retention.
     pub fn expired(&self, job: &JobOrder, new: &BackupName) -> Vec<BackupName> {
         // Nothing is deleted in favour of a backup that cannot be restored.
         let Ok(new_manifest) = self.check(new) else { return Vec::new() };
 
         let mut job_backups = Vec::new();
-        for (name, manifest) in self.of_cluster(&new_manifest.origin.cluster) {
-            let is_from_job = manifest.origin.job.as_ref() == Some(&job.id);
+        for name in self.0.keys().rev() {
+            let Some(manifest) = self.manifest(name) else { continue };
+            let cluster = &manifest.origin.cluster;
+            let is_ours =
+                *cluster == new_manifest.origin.cluster || job.former_clusters.contains(cluster);
+            let is_from_job = is_ours && manifest.origin.job.as_ref() == Some(&job.id);
             if is_from_job && name <= new {
                 let time_ms = manifest.origin.time_ms;
                 let is_restorable = self.check(name).is_ok();

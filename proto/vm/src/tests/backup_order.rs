@@ -14,7 +14,7 @@ fn template() -> Manifest {
 pub(super) fn job(run_day: u64) -> JobOrder {
     let retention = "keep-last=1,keep-yearly=2".parse().unwrap();
     let run_ms = run_day * DAY_MS;
-    JobOrder { id: "job".into(), run_ms, retention, zone: "UTC".into(), verify_days: 0 }
+    JobOrder { id: "job".into(), run_ms, retention, zone: "UTC".into(), ..JobOrder::default() }
 }
 
 /// Makes a full backup for each pair of the run's day and the day that the clock shows.

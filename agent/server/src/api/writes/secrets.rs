@@ -13,7 +13,7 @@ use peerage_crdt::{Document, Edit, Field, Path, Replica};
 use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
 use peerage_node::feed::FeedEvent;
 use peerage_node::replica::Edits;
-use peerage_settings::Section;
+use peerage_settings::{Section, TYPE};
 use peerage_types::redact::split_proxy_password;
 use peerage_types::sealing::is_sealed;
 use serde_json::{Value, json};
@@ -131,6 +131,10 @@ pub(crate) fn encrypt_secrets(
         if path.as_str() == "options" && revert != RevertScope::Whole {
             move_proxy_password(edit, document)?;
         }
+        if revert != RevertScope::Whole {
+            keep_or_generate_restic_password(path, edit, document);
+        }
+
         for (field, value) in &mut edit.set {
             // A value that is encrypted already stays as it is, if it belongs to this field.
             if is_sealed(value) {
@@ -184,6 +188,23 @@ pub(crate) fn encrypt_secrets(
     edits.extend(super::realm_trust::approval_edits(replica, &edits, options));
     edits.extend(records.into_iter().chain(sealer.into_new_epoch()));
     Ok(edits)
+}
+
+/// Gives a new restic storage a password. An existing one keeps it even if a file without secrets
+/// replaces the document, because nothing else opens the repository.
+fn keep_or_generate_restic_password(path: &Path, edit: &mut Edit, document: Option<&Document>) {
+    let stored = |name: &str| document?.value(name);
+    let is_restic = edit.set.get(TYPE).or(stored(TYPE)).is_some_and(|name| name == "restic");
+    let Ok(field) = Field::named("password") else { return };
+    let is_removal = edit.remove || edit.unset.contains(TYPE);
+    if !path.as_str().starts_with("storage/") || !is_restic || is_removal {
+        return;
+    }
+    edit.unset.remove(&field);
+    if stored("password").is_none() {
+        let password = format!("{:032x}", rand::random::<u128>());
+        edit.set.entry(field).or_insert(password.into());
+    }
 }
 
 /// Moves the password in a new `http_proxy` to the field that is encrypted, and removes it with the proxy.

@@ -30,7 +30,18 @@ texts! {
         none_listed: "No backups can be listed. There may be some on the storages that were not read.", "無法列出任何備份。未讀取的儲存空間上可能仍有備份。";
         no_backups: "No backups were found.", "找不到備份。";
         back_up: "Back up now", "立即備份";
-        not_encrypted: "The files are not encrypted.", "備份檔案未加密。";
+        not_encrypted: "The files are not encrypted, except on a restic storage.", "備份檔案未加密，但 restic 儲存空間除外。";
+        stored_on: "Stored on", "存放節點";
+        own_node: "The guest's own node", "客體所在的節點";
+        stored_on_help: "For a storage that is not shared. A backup on the guest's own host is lost with that host.",
+            "適用於非共用的儲存空間。存放在客體所在主機上的備份會隨該主機一併遺失。";
+        job_nodes_help: "For a storage that is not shared: a guest's backups go to the first of these nodes that is not its own.",
+            "適用於非共用的儲存空間：客體的備份會存到這些節點中第一個非其所在的節點。";
+        copy_to: "Off-site copy", "異地副本";
+        copy_to_help: "A restic storage that gets an encrypted copy of each backup.", "接收每份備份之加密副本的 restic 儲存空間。";
+        boot_test: "Boot test", "開機測試";
+        boot_test_help: "Boots a temporary copy without a network, and waits for its guest agent.", "以不連網的方式啟動暫時副本，並等待其客體代理程式回應。";
+        boot_every(u16): |days| format!("Every {days} days"), |days| format!("每 {days} 天");
         storage: "Storage", "儲存空間";
         force_full: "Full backup", "完整備份";
         force_full_help: "Otherwise it is incremental where that is possible.", "否則會盡可能進行增量備份。";

@@ -26,7 +26,7 @@ fn group_types(view: &View, section: &Section) -> Vec<(&'static str, Vec<&'stati
         "storage" => (
             &[
                 (labels.local, "dir lvm lvmthin zfspool btrfs"),
-                (labels.shared, "nfs cifs iscsi cephfs rbd pbs"),
+                (labels.shared, "nfs cifs iscsi cephfs rbd pbs restic"),
             ],
             "",
         ),

@@ -26,7 +26,7 @@ const NODE_COLUMNS_MAX: usize = 4;
 const NESTING_MAX: usize = 3;
 
 /// The types of storage whose contents are the same on all nodes.
-const SHARED_TYPES: [&str; 6] = ["cephfs", "cifs", "iscsi", "nfs", "pbs", "rbd"];
+const SHARED_TYPES: [&str; 7] = ["cephfs", "cifs", "iscsi", "nfs", "pbs", "rbd", "restic"];
 
 /// The types of storage that can hold images.
 const FILE_TYPES: [&str; 5] = ["btrfs", "cephfs", "cifs", "dir", "nfs"];

@@ -2,29 +2,35 @@
 
 mod restore;
 
+use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io::Write;
+use std::os::unix::net::UnixStream;
+use std::sync::mpsc;
 use std::sync::mpsc::Receiver;
+use std::time::Duration;
+use std::{io, thread};
 
-use peerage_guest::vm::{BackupName, BackupOrder, BackupRef, RestoreOptions, VmDetails, VmId};
-use peerage_vm::Result;
+use peerage_guest::vm::{BackupRef, RestoreOptions, VmDetails, VmId};
 use peerage_vm::backup::{BackupFile, Catalog, ROOTFS_FILE, SavedContainer, SavedGuest};
-use rustix::fs::OFlags;
+use peerage_vm::{Result, fail};
+use serde::de::IgnoredAny;
 
 use super::backend::{BackupContents, BackupSource, WriteBackup};
 use super::draft::Draft;
-use super::repository::Repository;
-use super::storage_thread::StorageThread;
+use super::steps::Step;
+use crate::channel::Channel;
 use crate::container::record::{Record, Work};
 use crate::container::{Containers, Root};
 use crate::error::AtPath as _;
-use crate::state::{LockMode, durable};
-use crate::storage::{files, space};
+use crate::state::LockMode;
+use crate::storage::files;
 use crate::worker::Worker;
 
 /// The level of Zstandard that vzdump uses.
 const COMPRESSION_LEVEL: i32 = 3;
-const BUFFER_BYTES: usize = 1 << 20;
+/// How long the packer may take to end after its reader has.
+const PACKER_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct ContainerBackups;
 
@@ -33,16 +39,19 @@ impl BackupContents for ContainerBackups {
         Containers::new(worker)?.lock(id, LockMode::Exclusive).map(drop)
     }
 
-    fn lock<'a>(
-        &self,
-        worker: &'a Worker,
-        order: &'a BackupOrder,
-    ) -> Result<(WriteBackup<'a>, File)> {
+    fn lock<'a>(&self, worker: &'a Worker, id: &VmId) -> Result<(WriteBackup<'a>, File)> {
         let containers = Containers::new(worker)?;
-        let (record, lock) = containers.lock(&order.vm, LockMode::Exclusive)?;
+        let (record, lock) = containers.lock(id, LockMode::Exclusive)?;
         let write: WriteBackup<'a> =
-            Box::new(move |storage, catalog| back_up(&containers, record, order, storage, catalog));
+            Box::new(move |draft, catalog| back_up(&containers, record, draft, catalog));
         Ok((write, lock))
+    }
+
+    /// A container has no guest agent. Its init has booted if it keeps running.
+    fn has_booted(&self, worker: &Worker, id: &VmId) -> Result<bool> {
+        let containers = Containers::new(worker)?;
+        let name = containers.load(id)?.spec.instance_name();
+        Ok(!containers.engine.require(&name)?.is_stopped())
     }
 
     fn restore(
@@ -64,11 +73,10 @@ impl BackupContents for ContainerBackups {
 fn back_up(
     containers: &Containers<'_>,
     mut record: Record,
-    order: &BackupOrder,
-    storage: &StorageThread,
+    draft: &Draft<'_>,
     catalog: &Catalog,
-) -> Result<BackupName> {
-    let worker = containers.worker;
+) -> Result<()> {
+    let Draft { worker, order, .. } = *draft;
     let spec = record.spec.clone();
     for mount in &spec.mounts {
         worker.channel.warn(format_args!(
@@ -78,7 +86,7 @@ fn back_up(
     }
     let used_bytes = containers.used_bytes(&spec)?;
     let needs_consistent_view = order.freezes || spec.root.location.is_copy_on_write();
-    let draft = Draft::begin(worker, order, storage)?;
+
     let guest = SavedGuest::Container(SavedContainer { spec, used_bytes }.into());
     let mut manifest = draft.manifest(catalog, guest);
 
@@ -89,60 +97,60 @@ fn back_up(
         } else {
             containers.open_unpaused(record)?
         };
-        let name = draft.name.clone();
-        let file =
-            storage.run(move |repository| write_rootfs(repository, &name, &root, used_bytes))?;
+        let file = write_rootfs(draft, root, used_bytes)?;
         manifest.origin.consistency = consistency;
         manifest.files.insert(ROOTFS_FILE.to_owned(), file);
         Ok(manifest)
     });
-    draft.commit_or_discard(written)?;
-    Ok(draft.name)
+    draft.commit_or_discard(written)
 }
 
-fn write_rootfs(
-    repository: &Repository,
-    name: &BackupName,
-    root: &Root,
-    used_bytes: u64,
-) -> Result<BackupFile> {
-    repository.begin(name)?;
-    let location = repository.file(name, ROOTFS_FILE);
-    let path = location.path();
-    let file = files::open(&location, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
-    let output = Output { repository, file: &file, hasher: blake3::Hasher::new() };
-    let output = BufWriter::with_capacity(BUFFER_BYTES, output);
-    let mut encoder = zstd::Encoder::new(output, COMPRESSION_LEVEL).at(&path)?;
-    encoder.include_checksum(true).at(&path)?;
+/// Packs the files on a thread of their own, while the destination stores the archive.
+fn write_rootfs(draft: &Draft<'_>, root: Root, used_bytes: u64) -> Result<BackupFile> {
+    let Draft { worker, destination, name, .. } = draft;
+    let begin = Step::Begin { name: name.clone(), files: BTreeMap::new() };
+    destination.run::<IgnoredAny>(begin)?;
 
+    let (output, archive) = UnixStream::pair().at("a socket")?;
+    let (sender, packed) = mpsc::channel();
+    let channel = worker.channel.clone();
+    // The send fails only if the packer was given up as hung.
+    thread::spawn(move || drop(sender.send(pack(root, output, &channel, used_bytes))));
+    let stored = destination.run_while(|| Ok(()), Step::CopyRootfs(name.clone()), Some(archive));
+    let packed = packed.recv_timeout(PACKER_TIMEOUT);
+
+    // The destination takes any end of its input for the end of the archive.
+    let stored: BackupFile = stored?;
+    match packed {
+        Ok(Ok(bytes)) if bytes == stored.bytes => Ok(stored),
+        Ok(Err(why)) => Err(why),
+        _ => fail!(Failed, "the archive of the container was cut off on its way to the storage"),
+    }
+}
+
+/// Writes the compressed archive, and returns its length. `root` is closed before the result is sent.
+fn pack(root: Root, output: UnixStream, channel: &Channel, used_bytes: u64) -> Result<u64> {
+    let output = CountingWriter { output, bytes: 0 };
+    let mut encoder = zstd::Encoder::new(output, COMPRESSION_LEVEL).at(ROOTFS_FILE)?;
+    encoder.include_checksum(true).at(ROOTFS_FILE)?;
     let mut packed_bytes = 0;
-    let encoder = root.pack(encoder, &path, &mut |bytes| {
+    let encoder = root.pack(encoder, ROOTFS_FILE, &mut |bytes| {
         packed_bytes += bytes;
-        repository.channel.progress(packed_bytes, used_bytes.max(packed_bytes));
-        repository.note_progress_and_check_cancelled()
+        channel.progress(packed_bytes, used_bytes.max(packed_bytes));
+        channel.check_cancelled()
     })?;
-    let output = encoder.finish().at(&path)?.into_inner().map_err(io::Error::from).at(&path)?;
-    durable::sync_file(&file, &path)?;
-    Ok(BackupFile { bytes: output.hasher.count(), blake3: output.hasher.finalize().to_string() })
+    Ok(encoder.finish().at(ROOTFS_FILE)?.bytes)
 }
 
-/// Writes to the backup's file, and computes its checksum.
-struct Output<'o> {
-    repository: &'o Repository,
-    file: &'o File,
-    hasher: blake3::Hasher,
+struct CountingWriter {
+    output: UnixStream,
+    bytes: u64,
 }
 
-impl Write for Output<'_> {
+impl Write for CountingWriter {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        // Guests can be on the same storage, and would stop if it were full.
-        if space::free_bytes_around(self.file, self.repository.vm.as_str())
-            .is_ok_and(|free| free < data.len() as u64)
-        {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
-        let length = self.file.write(data)?;
-        self.hasher.update(&data[..length]);
+        let length = self.output.write(data)?;
+        self.bytes += length as u64;
         Ok(length)
     }
 

@@ -5,6 +5,7 @@
 //! clusters are zero, and which are unchanged since the previous backup. Only the others are read.
 
 pub(crate) mod checksum;
+mod disk;
 mod output;
 
 use std::io::{self, ErrorKind};
@@ -17,6 +18,7 @@ use peerage_vm::Result;
 use peerage_vm::backup::{BackupFile, CLUSTER_BYTES, Qcow2Builder};
 use peerage_vm::spec::FileRef;
 
+pub(super) use self::disk::DiskCopy;
 use self::output::Output;
 use super::nbd::{ClusterState, NbdClient};
 
@@ -54,7 +56,7 @@ enum ClusterContent {
 
 /// Copies the export to `target`, and calls `on_progress` with each offset on the disk that it
 /// reaches. For an incremental backup, `backing` names the image with the unchanged clusters.
-pub(super) fn copy_disk(
+fn copy_disk(
     client: NbdClient,
     target: &FileRef,
     backing: Option<String>,

@@ -38,6 +38,18 @@ pub struct BackupJobDetails {
     pub exclude: String,
     /// The ID of its storage.
     pub storage: String,
+    /// The names of the nodes whose storage gets the backups.
+    #[serde(default)]
+    pub nodes: Vec<String>,
+    /// The ID of the restic storage that gets a copy of each backup.
+    #[serde(default)]
+    pub copy_to: Option<String>,
+    /// Whether all its backups of a guest can end up on that guest's own host.
+    #[serde(default)]
+    pub stays_on_host: bool,
+    /// After how many days a guest's backup is booted again, to test it. 0 for never.
+    #[serde(default)]
+    pub boot_days: u16,
     /// Its retention rules.
     pub retention: String,
     /// After how many days a backup is verified again. 0 for no verification.
@@ -67,6 +79,17 @@ pub struct JobOptions {
     pub exclude: Option<String>,
     /// The ID of a storage with the content type `backup`. A new job needs one.
     pub storage: Option<String>,
+    /// The names or IDs of the nodes whose storage gets the backups, if it is not shared. A guest's go
+    /// to the first that is not its own node. By default they go to its own, if that has the storage.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub nodes: Option<Vec<String>>,
+    /// The ID of a restic storage that gets a copy of each backup, or an empty string for none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copy_to: Option<String>,
+    /// Boots a copy of each guest's new backup without a network, once in this many days. The default
+    /// is 0, for never.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub boot_days: Option<u16>,
     /// Rules such as `keep-last=3,keep-daily=7`. The default is `keep-all`.
     pub retention: Option<String>,
     /// Verifies each new backup, and each older one after this many days. The default is 0, for

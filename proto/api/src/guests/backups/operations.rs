@@ -26,6 +26,10 @@ pub struct BackUpVm {
     /// A storage with the content type `backup`. It can be left out if the node has only one.
     #[serde(default)]
     pub storage: Option<String>,
+    /// The name or ID of the node whose storage gets it. The default is the VM's node, if that has the
+    /// storage. Both hosts must allow migrations.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored_on: Option<String>,
     /// Whether to make a full backup in any case.
     #[serde(default)]
     pub full: bool,

@@ -15,11 +15,13 @@ use std::net::IpAddr;
 
 use peerage_inventory::Kind;
 use peerage_inventory::record_keys::RecordKeys;
+use peerage_storage::ResticRepository;
 use serde::{Deserialize, Serialize};
 
 use self::image_import::ImageImport;
 use self::ownership::{OwnerReport, OwnershipRequest, StoredVm};
 use self::usage::{RelocationStep, VmUsage};
+use super::BackupOrder;
 use super::backup::{BackupReport, BackupRequest};
 use super::details::{Image, ImageFormat, VmDetails, VmHost};
 use super::error::VmError;
@@ -51,6 +53,9 @@ pub struct VmContext {
     pub cluster: String,
     /// The storages that the request may use.
     pub storages: Vec<VmStorage>,
+    /// The secrets of those among them that have the type `restic`, by ID.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub repositories: BTreeMap<String, ResticRepository>,
     /// The first bytes of new MAC addresses, such as `BC:24:11`.
     pub mac_prefix: Option<String>,
     /// Random MAC addresses for new cards, which no known guest or host has.
@@ -179,6 +184,8 @@ pub enum VmRequest {
     ChangeSnapshots(VmId, SnapshotChange),
     /// Returns [`VmOutcome::Backups`], except for a restore.
     Backup(BackupRequest),
+    /// Returns [`VmOutcome::Booted`] for a guest that was started to test a backup.
+    CheckBoot(VmId),
     /// Returns [`VmOutcome::Source`], [`VmOutcome::Vm`] or [`VmOutcome::Archives`].
     Import(ImportRequest),
 }
@@ -209,6 +216,7 @@ impl VmRequest {
     pub fn guest(&self) -> Option<&VmId> {
         match self {
             Self::Show(id)
+            | Self::CheckBoot(id)
             | Self::Change(id, _)
             | Self::Relocate(id, ..)
             | Self::Clone(id, ..)
@@ -235,6 +243,7 @@ impl VmRequest {
             Self::Backup(
                 BackupRequest::Verify(id) | BackupRequest::Remove(id) | BackupRequest::Send(id),
             ) if id.uuid.is_container() => None,
+            Self::Backup(BackupRequest::Receive(..)) => None,
             Self::DescribeHost
             | Self::AdjustBalloons
             | Self::ListDevices
@@ -253,7 +262,15 @@ impl VmRequest {
     /// Returns whether a backup passes between two nodes. Like a migration, that puts a VM's data
     /// into the agent's hands, so the allowlist must permit migrations.
     pub fn transfers_backup(&self) -> bool {
-        matches!(self, Self::Backup(BackupRequest::RestoreFrom(..) | BackupRequest::Send(_)))
+        matches!(
+            self,
+            Self::Backup(
+                BackupRequest::RestoreFrom(..)
+                    | BackupRequest::Send(_)
+                    | BackupRequest::Receive(..)
+                    | BackupRequest::Create(BackupOrder { stored_on: Some(_), .. })
+            )
+        )
     }
 
     /// Returns whether it changes nothing.
@@ -265,6 +282,7 @@ impl VmRequest {
                 | Self::ObserveHost
                 | Self::CheckDisks(_)
                 | Self::Show(_)
+                | Self::CheckBoot(_)
                 | Self::ListAllImages(_)
                 | Self::SendImage(_)
                 | Self::ListUsage
@@ -326,6 +344,8 @@ pub enum VmOutcome {
     Snapshots(SnapshotList),
     /// The backups on a storage.
     Backups(BackupReport),
+    /// Whether the guest shows signs of life.
+    Booted(bool),
     /// The state after a recovery.
     Recovered {
         /// The VMs that were removed in the last 30 days, whose permissions and tags must end.

@@ -67,6 +67,11 @@ pub enum StorageBackend {
     },
     /// In RBD images.
     Rbd(RbdBackend),
+    /// In a repository of restic, which takes only backups.
+    Restic {
+        /// Its address.
+        repository: String,
+    },
     /// Somewhere that VMs cannot use.
     Unsupported,
 }
@@ -150,12 +155,16 @@ impl VmStorage {
                 has_namespace: fields["namespace"].is_string(),
                 lease_storage: text_field(fields, "lease-storage"),
             }),
+            "restic" => StorageBackend::Restic {
+                repository: text_field(fields, "repository").unwrap_or_default(),
+            },
             "dir" | "btrfs" => directory_backend(id, fields, is_share),
             _ if is_share => directory_backend(id, fields, is_share),
             _ => StorageBackend::Unsupported,
         };
         let content = Vec::deserialize(&fields["content"]).unwrap_or_default();
-        let is_shared = is_share || type_name == "rbd" || fields["shared"] == true;
+        let is_shared =
+            is_share || matches!(type_name.as_str(), "rbd" | "restic") || fields["shared"] == true;
         Self { id: id.to_owned(), type_name, content, is_shared, backend }
     }
 
@@ -192,6 +201,8 @@ impl VmStorage {
                  choose one of the type dir, btrfs, lvm, lvmthin or zfspool"
             ),
             StorageBackend::Directory { .. } => return Ok(()),
+            StorageBackend::Restic { .. } if purpose == StorageUse::Backups => return Ok(()),
+            StorageBackend::Restic { .. } => format!("the storage {id} takes only backups"),
             _ if purpose == StorageUse::Backups => {
                 format!(
                     "the storage {id} has the type {type_name}, to which peerage cannot back up: \

@@ -6,7 +6,7 @@ use peerage_api::guests::backups::{
     RunBackupJob, SetBackupJob,
 };
 
-use crate::completion::{object_completer, pool_completer};
+use crate::completion::{node_completer, object_completer, pool_completer};
 use crate::output::confirm::Confirmation;
 use crate::output::table::Table;
 use crate::{CliResult, Client, Console};
@@ -40,6 +40,13 @@ pub struct BackupJobArgs {
     /// A storage with the content type backup
     #[arg(long, value_name = "ID", add = object_completer("storage"))]
     storage: Option<String>,
+    /// The nodes whose storage gets the backups, if it is not shared; a guest's go to the first that is
+    /// not its own node [default: the guest's node]
+    #[arg(long, value_name = "NODES", value_delimiter = ',', add = node_completer())]
+    on: Option<Vec<String>>,
+    /// A restic storage that gets a copy of each backup, or '' for none
+    #[arg(long, value_name = "ID", add = object_completer("storage"))]
+    copy_to: Option<String>,
     /// When it runs, as in Proxmox VE: 'mon..fri 21:00', or 'sun 01:00 Europe/Berlin' [default: 02:00 UTC]
     #[arg(long, value_name = "WHEN")]
     schedule: Option<String>,
@@ -58,6 +65,10 @@ pub struct BackupJobArgs {
     /// Verify each new backup, and each older one after this many days [default: 0, which is never]
     #[arg(long, value_name = "DAYS")]
     verify_days: Option<u16>,
+    /// Test each guest's backup once in this many days: boot a copy without a network, and wait for its
+    /// guest agent [default: 0, which is never]
+    #[arg(long, value_name = "DAYS")]
+    boot_days: Option<u16>,
     /// Whether guest agents freeze the file systems [default: true]
     #[arg(long, value_name = "BOOL")]
     freeze: Option<bool>,
@@ -86,6 +97,9 @@ impl BackupJobArgs {
             target: self.target.or(self.pool.map(|pool| format!("pool:{pool}"))),
             exclude: self.exclude,
             storage: self.storage,
+            nodes: self.on,
+            copy_to: self.copy_to,
+            boot_days: self.boot_days,
             retention: self.retention,
             verify_days: self.verify_days,
             freeze: self.freeze,
@@ -142,6 +156,12 @@ async fn show_job(details: BackupJobDetails, client: &Client, console: &mut Cons
     if console.wants_json() {
         return console.print_json(&details);
     }
+    if details.stays_on_host {
+        console.print_info(
+            "a backup on its guest's own host is lost with that host: name two nodes with --on, or an \
+             off-site storage with --copy-to",
+        );
+    }
     show_jobs(&[details], client, console).await
 }
 
@@ -197,13 +217,24 @@ fn add_job_row(table: &mut Table, job: &BackupJobDetails, vm_count: usize) {
     };
     let verify_interval =
         if job.verify_days == 0 { "no".to_owned() } else { format!("{}d", job.verify_days) };
+    let verify_interval = match job.boot_days {
+        0 => verify_interval,
+        days => format!("{verify_interval}, boot {days}d"),
+    };
+    let mut storage = job.storage.clone();
+    if !job.nodes.is_empty() {
+        storage += &format!(" on {}", job.nodes.join(","));
+    }
+    if let Some(copy) = &job.copy_to {
+        storage += &format!(", then {copy}");
+    }
     table.add_row([
         job.job.as_str(),
         &job.schedule,
         &next_run,
         &target,
         &vm_count.to_string(),
-        &job.storage,
+        &storage,
         &job.retention,
         &verify_interval,
         if job.freeze { "yes" } else { "no" },

@@ -37,6 +37,9 @@ pub struct VmBackupArgs {
     /// A storage with the content type backup [default: the node's only one]
     #[arg(long, value_name = "ID", add = object_completer("storage"))]
     storage: Option<String>,
+    /// The node whose storage gets the backups [default: the guest's, if it has the storage]
+    #[arg(long, value_name = "NODE", add = node_completer())]
+    on: Option<String>,
     /// Make a full backup, even if an incremental one is possible
     #[arg(long)]
     full: bool,
@@ -98,12 +101,13 @@ pub(super) async fn run_backup_command(
     let Some(command) = args.command.take() else {
         return back_up_vms(&args, client, console).await;
     };
-    let VmBackupArgs { guests, storage, dry_run, .. } = args;
+    let VmBackupArgs { guests, storage, on: outer_node, dry_run, .. } = args;
     if dry_run {
         return Err(usage_error("--dry-run applies only to making backups").into());
     }
     match command {
         VmBackupCommand::List { vm, storage: list_storage, on } => {
+            let on = on.or(outer_node);
             // A forwarded request cannot be passed on to other nodes.
             let all_nodes = on.is_none() && !client.is_forwarding();
             // The arguments after `list` override those before it.
@@ -135,7 +139,14 @@ pub(super) async fn run_backup_command(
 impl VmBackupArgs {
     fn to_request(&self, node: String, uuid: VmId) -> BackUpVm {
         let storage = self.storage.clone();
-        BackUpVm { node, uuid, storage, full: self.full, no_freeze: self.no_freeze }
+        BackUpVm {
+            node,
+            uuid,
+            storage,
+            stored_on: self.on.clone(),
+            full: self.full,
+            no_freeze: self.no_freeze,
+        }
     }
 }
 

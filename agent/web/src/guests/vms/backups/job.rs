@@ -13,6 +13,7 @@ use peerage_api::guests::backups::{
     RunBackupJob, SetBackupJob,
 };
 use peerage_api::{ApiError, ErrorCode};
+use peerage_guest::vm::{StorageUse, VmStorage};
 
 use super::layout::render_page;
 use super::readiness::load_notice;
@@ -29,8 +30,8 @@ pub(crate) const PATH: &str = "/backup/job";
 /// What the form of a new job proposes. A job that keeps everything would fill its storage.
 const PROPOSED_RETENTION: &str = "keep-daily=7,keep-weekly=4,keep-monthly=3";
 
-/// The intervals between verifications that the form offers, in days.
-const VERIFY_DAYS: [u16; 3] = [7, 30, 90];
+/// The intervals between verifications and between boot tests that the form offers, in days.
+const INTERVAL_DAYS: [u16; 3] = [7, 30, 90];
 
 /// The buttons in the table of jobs post their action in the field `do`. The form that saves a job
 /// has no such field.
@@ -48,9 +49,7 @@ pub(crate) async fn show_form(view: View, Query(query): Query<Entries>) -> Respo
     let view = view.without_live_updates();
     let Some(id) = query.text("job") else {
         let mut entries = Entries::default();
-        if let [only] = view.storages_for("backup").as_slice() {
-            entries.set("storage", only);
-        }
+        propose_place(&view, &mut entries);
         let nightly = format!("02:00 {}", schedule::cluster_zone(&view).await);
         schedule::fill(&mut entries, &nightly, PROPOSED_RETENTION);
         return load_form(&view, &entries, None).await;
@@ -67,6 +66,34 @@ pub(crate) async fn show_form(view: View, Query(query): Query<Entries>) -> Respo
         return view.render_error_page(&ApiError::new(ErrorCode::NotFound, message));
     };
     load_form(&view, &to_entries(job, &selection::load_vms(&view).await), None).await
+}
+
+/// Returns a storage for backups that outlasts a host, preferably one without disks of guests.
+pub(super) fn shared_storage(view: &View) -> Option<String> {
+    let for_backups = view.storages_for("backup");
+    let mut shared = Vec::new();
+    for (id, fields) in
+        view.storages().filter(|(id, _)| for_backups.iter().any(|other| other == id))
+    {
+        let storage = VmStorage::from_fields(id, &fields.clone().into_iter().collect());
+        if storage.is_shared {
+            shared.push((storage.check_use(StorageUse::Disks).is_ok(), storage.id));
+        }
+    }
+    shared.into_iter().min().map(|(_, id)| id)
+}
+
+/// Proposes a shared storage, or else that two nodes keep each other's backups.
+fn propose_place(view: &View, entries: &mut Entries) {
+    if let Some(storage) = shared_storage(view) {
+        return entries.set("storage", &storage);
+    }
+    if let [only] = view.storages_for("backup").as_slice() {
+        entries.set("storage", only);
+    }
+    if let [first, second, ..] = &view.permitted_nodes()[..] {
+        entries.set("nodes", &format!("{}, {}", first.name, second.name));
+    }
 }
 
 /// Runs, removes or saves a job, as the field `do` says.
@@ -112,6 +139,9 @@ fn parse_options(view: &View, entries: &Entries) -> Result<JobOptions, EntryErro
         .parse("verify_days")
         .map_err(|_| EntryError::at("verify_days", view.messages().vm_backups.wrong_days))?;
 
+    let boot_days = entries
+        .parse("boot_days")
+        .map_err(|_| EntryError::at("boot_days", view.messages().vm_backups.wrong_days))?;
     let storage = entries.require("storage", view.messages().guest_pages.choose_value)?;
     let (target, exclude) = selection::parse(view, entries)?;
 
@@ -121,6 +151,9 @@ fn parse_options(view: &View, entries: &Entries) -> Result<JobOptions, EntryErro
         target: Some(target),
         exclude: Some(exclude),
         storage: Some(storage),
+        nodes: Some(entries.raw("nodes").split([',', ' ']).map(str::to_owned).collect()),
+        copy_to: Some(entries.text("copy_to").unwrap_or_default()),
+        boot_days: Some(boot_days.unwrap_or(0)),
         retention: Some(schedule::parse_retention(view, entries)?.to_string()),
         verify_days: Some(days.unwrap_or(0)),
         freeze: Some(!entries.is_on("no_freeze")),
@@ -133,6 +166,9 @@ fn to_entries(job: BackupJobDetails, vms: &[Guest]) -> Entries {
     let fields = [
         ("job", job.job),
         ("storage", job.storage),
+        ("nodes", job.nodes.join(", ")),
+        ("copy_to", job.copy_to.unwrap_or_default()),
+        ("boot_days", job.boot_days.to_string()),
         ("verify_days", job.verify_days.to_string()),
         ("no_freeze", (!job.freeze).to_string()),
         ("disabled", (!job.enabled).to_string()),
@@ -192,20 +228,37 @@ fn render_storage(widgets: &Widgets<'_>) -> Markup {
     field.select(&Choices::blank(view.messages().guest_pages.choose).names(&ids))
 }
 
-fn render_verification(widgets: &Widgets<'_>) -> Markup {
-    let labels = &widgets.view.messages().guest_pages;
-    let mut intervals = BTreeSet::from(VERIFY_DAYS);
-    if let Ok(current_days) = widgets.entries.raw("verify_days").parse::<u16>()
+fn render_copy(widgets: &Widgets<'_>) -> Markup {
+    let labels = &widgets.view.messages().vm_backups;
+    let mut choices = Choices::blank(labels.none);
+    for (id, fields) in widgets.view.storages() {
+        if fields.get("type").is_some_and(|name| name == "restic") {
+            choices = choices.option(id, id);
+        }
+    }
+    let chosen = widgets.entries.raw("copy_to");
+    let field = widgets.field("copy_to", labels.copy_to).help(labels.copy_to_help);
+    field.select(&choices.option_if_missing(chosen, chosen))
+}
+
+/// Renders the choice of an interval in days, or of `never`.
+fn render_interval(
+    widgets: &Widgets<'_>,
+    name: &str,
+    [label, help, never]: [&str; 3],
+    describe: fn(u16) -> String,
+) -> Markup {
+    let mut intervals = BTreeSet::from(INTERVAL_DAYS);
+    if let Ok(current_days) = widgets.entries.raw(name).parse::<u16>()
         && current_days > 0
     {
         intervals.insert(current_days);
     }
-    let mut choices = Choices::default().option("0", labels.never_verify);
+    let mut choices = Choices::default().option("0", never);
     for days in intervals {
-        choices = choices.option(&days.to_string(), &(labels.verify_every)(days));
+        choices = choices.option(&days.to_string(), &describe(days));
     }
-    let field = widgets.field("verify_days", labels.verification);
-    field.help(labels.verification_help).select(&choices)
+    widgets.field(name, label).help(help).select(&choices)
 }
 
 fn render_fields(
@@ -216,6 +269,9 @@ fn render_fields(
 ) -> Markup {
     let messages = widgets.view.messages();
     let labels = &messages.vm_backups;
+    let pages = &messages.guest_pages;
+    let verification = [pages.verification, pages.verification_help, pages.never_verify];
+    let boot_test = [labels.boot_test, labels.boot_test_help, pages.never_verify];
     let is_new_job = widgets.entries.raw("job").is_empty();
     html! {
         div.body.fields.two {
@@ -223,10 +279,13 @@ fn render_fields(
                 (widgets.field("name", messages.vms.name).help(labels.snapshot_name_help).input())
             }
             (render_storage(widgets))
+            (widgets.field("nodes", labels.stored_on).help(labels.job_nodes_help).input())
+            (render_copy(widgets))
             (selection::render(widgets, vms, pools))
             (schedule::render_schedule(widgets, cluster_zone))
             (schedule::render_retention(widgets))
-            (render_verification(widgets))
+            (render_interval(widgets, "verify_days", verification, pages.verify_every))
+            (render_interval(widgets, "boot_days", boot_test, labels.boot_every))
             (widgets.field("comment", labels.comment).input())
             div.wide {
                 (widgets.field("no_freeze", labels.no_freeze)

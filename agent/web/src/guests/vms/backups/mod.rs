@@ -45,6 +45,7 @@ async fn start_backup(page: &VmView, entries: &Entries) -> ApiResult<Response> {
         node: page.guest.node_id.clone(),
         uuid: page.vm.id.clone(),
         storage: entries.text("storage"),
+        stored_on: entries.text("stored_on"),
         full: entries.is_on("full"),
         no_freeze: entries.is_on("no_freeze"),
     };
@@ -71,7 +72,13 @@ async fn load_page(page: &VmView, entries: &Entries, error: Option<&EntryError>)
             && !entries.has("storage")
         {
             entries.set("storage", &newest.id.storage);
+            entries.set("stored_on", newest.stored_on.as_deref().unwrap_or_default());
         }
+    }
+
+    let other_nodes = other_nodes(view, &guest.node_id);
+    if !entries.has("stored_on") && !entries.has("storage") {
+        propose_place(view, &other_nodes, &mut entries);
     }
 
     let not_set_up = notice_for_node(view, Need::Backups, &guest.node_id).await;
@@ -84,7 +91,7 @@ async fn load_page(page: &VmView, entries: &Entries, error: Option<&EntryError>)
                 (notice)
             } @else if let Ok(list) = &list {
                 @if !list.storages.is_empty() {
-                    (render_backup_form(widgets, list))
+                    (render_backup_form(widgets, list, &other_nodes))
                 } @else if view.can_modify_setting("storage") {
                     (render_no_storage_warning(view))
                 }
@@ -96,7 +103,25 @@ async fn load_page(page: &VmView, entries: &Entries, error: Option<&EntryError>)
     with_rejection_status(error, view.render_guest_layout(guest, &content))
 }
 
-fn render_backup_form(widgets: &Widgets<'_>, list: &VmBackupList) -> Markup {
+fn other_nodes(view: &View, own_id: &str) -> Vec<String> {
+    let nodes = view.permitted_nodes();
+    nodes.iter().filter(|node| &*node.id != own_id).map(|node| node.name.clone()).collect()
+}
+
+/// Proposes a place that outlasts the guest's host: a shared storage, or else another node.
+fn propose_place(view: &View, other_nodes: &[String], entries: &mut Entries) {
+    if let Some(storage) = job::shared_storage(view) {
+        entries.set("storage", &storage);
+    } else if let Some(node) = other_nodes.first() {
+        entries.set("stored_on", node);
+    }
+}
+
+fn render_backup_form(
+    widgets: &Widgets<'_>,
+    list: &VmBackupList,
+    other_nodes: &[String],
+) -> Markup {
     let view = widgets.view;
     let labels = &view.messages().vm_backups;
     let storages = Choices::from_names(&list.storages);
@@ -106,6 +131,11 @@ fn render_backup_form(widgets: &Widgets<'_>, list: &VmBackupList) -> Markup {
                 (widgets.field("storage", labels.storage)
                     .help(labels.not_encrypted)
                     .select(&storages))
+                @if !other_nodes.is_empty() {
+                    (widgets.field("stored_on", labels.stored_on)
+                        .help(labels.stored_on_help)
+                        .select(&Choices::blank(labels.own_node).names(other_nodes)))
+                }
                 div.wide {
                     (widgets.field("full", labels.force_full)
                         .help(labels.force_full_help)

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use peerage_api::error::AtField as _;
 use peerage_api::guests::backups::{JobFilter, JobOptions};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_backups::jobs::{BackupJob, JOBS_MAX};
@@ -10,6 +11,8 @@ use peerage_backups::schedule::BackupStorage;
 use peerage_cluster::roster::Roster;
 use peerage_crdt::Replica;
 use peerage_guest::vm::{StorageUse, VmStorage};
+use peerage_settings::applies_to_node;
+use peerage_types::id::NodeId;
 
 use super::job_pools::with_pool_ids;
 use crate::api::VisibilityFilter;
@@ -61,7 +64,12 @@ pub(crate) fn check_and_apply_change(
                     *filter = with_pool_ids(filter, pools).map_err(|error| error.at(field))?;
                 }
             }
+            if let Some(names) = &options.nodes {
+                job.nodes = resolve_nodes(names, roster)?;
+            }
             job = apply_options(job, options, now_ms)?;
+            pin_copy_storage(&mut job, replica, roster, visibility).at_field("copy_to")?;
+            check_nodes(&job, replica, roster).at_field("nodes")?;
             visibility.authorize_use(&storage_path(&job.storage))?;
             job.location = match storage_location(&job.storage, replica, roster) {
                 Ok(location) => location,
@@ -84,6 +92,56 @@ pub(crate) fn check_and_apply_change(
         JobChange::Remove => {}
     }
     Ok(job)
+}
+
+fn resolve_nodes(names: &[String], roster: &Roster) -> ApiResult<Vec<NodeId>> {
+    let mut nodes = Vec::new();
+    for name in names.iter().map(|name| name.trim()).filter(|name| !name.is_empty()) {
+        let node = roster.resolve(name).map_err(|why| bad_request(why).at("nodes"))?.id;
+        if !nodes.contains(&node) {
+            nodes.push(node);
+        }
+    }
+    Ok(nodes)
+}
+
+/// Checks that an enabled job's storage exists on one of its nodes.
+fn check_nodes(job: &BackupJob, replica: &Replica, roster: &Roster) -> ApiResult<()> {
+    if let Ok(storage) = BackupStorage::find(&job.storage, replica, roster)
+        && job.enabled
+        && !job.nodes.is_empty()
+        && !job.nodes.iter().any(|node| applies_to_node(&storage.fields, roster, node))
+    {
+        return Err(bad_request(
+            "none of the chosen nodes has the storage: see `peerage storage list`",
+        ));
+    }
+    Ok(())
+}
+
+/// Checks the storage that gets the job's copies, and stores the digest of its location.
+fn pin_copy_storage(
+    job: &mut BackupJob,
+    replica: &Replica,
+    roster: &Roster,
+    visibility: &VisibilityFilter,
+) -> ApiResult<()> {
+    job.copy_location.clear();
+    let Some(id) = &job.copy_to else { return Ok(()) };
+    visibility.authorize_use(&storage_path(id))?;
+    let is_restic =
+        |id: &str| BackupStorage::find(id, replica, roster).is_ok_and(|found| found.is_restic());
+    job.copy_location = match storage_location(id, replica, roster) {
+        Err(_) if !job.enabled => return Ok(()),
+        location => location?,
+    };
+    if !is_restic(id) || is_restic(&job.storage) {
+        return Err(bad_request(
+            "a job copies only from a directory or a share to a storage of the type restic: for another \
+             second place, add a second job",
+        ));
+    }
+    Ok(())
 }
 
 fn find_job<'a>(jobs: &'a BTreeMap<String, BackupJob>, id: &str) -> ApiResult<&'a BackupJob> {
@@ -137,6 +195,10 @@ fn default_job(options: &JobOptions) -> ApiResult<BackupJob> {
         storage,
         location: String::new(),
         retention: Default::default(),
+        nodes: Vec::new(),
+        copy_to: None,
+        copy_location: String::new(),
+        boot_days: 0,
         verify_days: 0,
         freeze: true,
         enabled: true,
@@ -177,6 +239,10 @@ fn apply_options(old: BackupJob, options: JobOptions, now_ms: u64) -> ApiResult<
         // Disabling a job also ends a requested run that keeps failing.
         requested_ms: if options.enabled == Some(false) { NEVER_MS } else { old.requested_ms },
         location: old.location,
+        nodes: old.nodes,
+        copy_to: options.copy_to.or(old.copy_to).filter(|id| !id.is_empty()),
+        copy_location: old.copy_location,
+        boot_days: options.boot_days.unwrap_or(old.boot_days),
         revision: now_ms.max(old.revision.saturating_add(1)),
     };
     check_job(&job)?;

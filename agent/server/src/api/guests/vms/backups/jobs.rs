@@ -10,7 +10,9 @@ use peerage_api::guests::backups::{
 };
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_backups::jobs::BackupJob;
+use peerage_backups::schedule::BackupStorage;
 use peerage_crdt::Replica;
+use peerage_guest::vm::VmStorage;
 use peerage_host::clock::rfc3339;
 
 use super::job_changes::{JobChange, check_and_apply_change};
@@ -129,7 +131,18 @@ impl VisibilityFilter {
         let problem = problem.or_else(|| pool_problem(&job, pools));
         let next_ms = if job.enabled { job.schedule.next_ms(now_ms) } else { None };
 
+        let roster = &self.policy.roster;
+        let is_local = BackupStorage::find(&job.storage, replica, roster).is_ok_and(|found| {
+            !VmStorage::from_fields(&job.storage, &found.fields.into_iter().collect()).is_shared
+        });
         BackupJobDetails {
+            stays_on_host: is_local
+                && job.nodes.len() < 2
+                && job.copy_to.is_none()
+                && !is_storage_hidden,
+            nodes: job.nodes.iter().map(|node| roster.name_of(node)).collect(),
+            copy_to: job.copy_to.map(|id| self.redact_storage_id(id)),
+            boot_days: job.boot_days,
             problem,
             next: next_ms.map(rfc3339),
             job: id,

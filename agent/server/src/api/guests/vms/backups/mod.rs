@@ -57,7 +57,12 @@ impl Serve<BackUpVm> for Agent {
         }
         let storage = only_storage(&node, &storages)?;
 
+        let named = request.stored_on.map(|node| self.resolve_node_id(&node)).transpose();
+        let named = named.map_err(|error| error.at("stored_on"))?;
+        let holder =
+            self.vms.backup_holder(&self.vms.settings().await?, &storage, named.as_slice())?;
         let order = BackupOrder {
+            stored_on: holder.map(|node| node.to_string()),
             vm: vm.id,
             storage,
             is_full: request.full,

@@ -130,7 +130,9 @@ impl<'a> Planner<'a> {
 
     /// Gives the worker a storage that it only reads, even if the storage is full or read-only.
     pub(super) fn with_source_storage(mut self, storage: &str) -> Self {
-        self.context.storages = self.settings.context_with(|id| id == storage).storages;
+        let VmContext { storages, repositories, .. } =
+            self.settings.context_with(|id| id == storage);
+        self.context = VmContext { storages, repositories, ..self.context };
         self
     }
 
