@@ -69,10 +69,10 @@ impl FormerCluster {
             for (job_id, was_pinned) in cluster.paused_jobs {
                 let Some(job) = jobs.get(&job_id).filter(|job| !job.enabled) else { continue };
                 let mut job = BackupJob { enabled: true, since_ms: now_ms, ..job.clone() };
-                if was_pinned
-                    && let Ok(storage) = BackupStorage::find(&job.storage, replica, roster)
-                {
-                    job.location = storage.location;
+                for (storage, pin) in job.pins_mut().into_iter().filter(|_| was_pinned) {
+                    if let Ok(storage) = BackupStorage::find(storage, replica, roster) {
+                        *pin = storage.location;
+                    }
                 }
                 edits.push(job.edit(&job_id));
             }

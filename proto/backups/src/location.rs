@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 /// The fields of a storage that have no influence on where a backup is written.
-pub const UNPINNED_FIELDS: [&str; 10] = [
+pub const UNPINNED_FIELDS: [&str; 13] = [
+    "append-only",
     "bwlimit",
     "comment",
     "content",
@@ -19,6 +20,8 @@ pub const UNPINNED_FIELDS: [&str; 10] = [
     "nodes",
     "password",
     "prune-backups",
+    "secret-key",
+    "ssh-key",
 ];
 
 /// The [`UNPINNED_FIELDS`] that version 0.4 pins.

@@ -15,7 +15,7 @@ const BASE_ADVERTISEMENT: &str =
 pub enum Feature {
     /// Encrypts and decrypts the secrets beside the disks of VMs.
     RecordKeys,
-    /// Accepts pins of backup storages that leave the nodes out.
+    /// Accepts pins of backup storages that leave the nodes out, and stores other nodes' backups.
     StoragePins,
 }
 

@@ -18,9 +18,10 @@ use peerage_node::membership::Membership;
 use peerage_node::replica::WriteFailure;
 use peerage_types::notice::NoticeTopic;
 use tokio::time::{Instant, sleep};
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::attempts::AttemptQueue;
+use super::boot_test::is_test_copy;
 use super::jobs::{JobEntry, LocalVm, read_jobs};
 use super::readiness::Readiness;
 use super::warning::Warning;
@@ -91,7 +92,10 @@ impl Vms {
                 blocked: Warning::new(NoticeTopic::BackupJobs, BLOCKED_NOTICE, WARNING_DELAY),
                 dropped: Warning::new(NoticeTopic::BackupCoverage, DROPPED_NOTICE, WARNING_DELAY),
             };
-            scheduler.run().await;
+            tokio::select! {
+                () = scheduler.run() => {}
+                () = self.keep_up_offsite_storages(membership) => {}
+            }
         }
         pending().await
     }
@@ -103,6 +107,9 @@ impl Scheduler<'_> {
         let guests = &self.vms.0.guests;
         tokio::join!(sleep(CATCH_UP_DELAY), guests.wait_for_inventory());
 
+        if let Err(error) = self.vms.remove_test_copies().await {
+            warn!(%error, "cannot remove the copy of an interrupted boot test");
+        }
         let mut commits = self.membership.replica.progress();
         let mut listings = guests.changes();
         loop {
@@ -139,7 +146,7 @@ impl Scheduler<'_> {
         let now_ms = self.vms.0.node.now().wall_ms;
 
         let mut local_vms = Vec::new();
-        for guest in &inventory.guests {
+        for guest in inventory.guests.iter().filter(|guest| !is_test_copy(&guest.id, &guest.name)) {
             // The record of a stale original belongs to the restored guest.
             if let Some(vm) = vm_id(guest)
                 && !self.vms.is_stale(&vm)
@@ -165,7 +172,7 @@ impl Scheduler<'_> {
             if !lost_jobs.is_empty() {
                 dropped.insert(vm.clone());
             }
-            if vm_jobs.iter().any(|entry| self.readiness.obstacle(entry).is_some()) {
+            if vm_jobs.iter().any(|entry| self.readiness.obstacle(self.vms, entry).is_some()) {
                 blocked.insert(vm.clone());
             }
             self.save_jobs(&vm, &mut record, &vm_jobs, lost_jobs).await;
@@ -239,7 +246,7 @@ impl Scheduler<'_> {
         for entry in vm_jobs {
             let run = JobRun {
                 selection: Some(entry.job.selection_digest()),
-                obstacle: self.readiness.obstacle(entry).map(str::to_owned),
+                obstacle: self.readiness.obstacle(self.vms, entry).map(str::to_owned),
                 ..self.baselines.get(&entry.id).cloned().unwrap_or_default()
             };
             selected.insert(entry.id.clone(), run);

@@ -170,17 +170,28 @@ impl Vms {
         report: &Result<BackupReport, ApiError>,
         job: &JobContext,
     ) {
-        let BackupOrder { vm, storage, job: job_order, .. } = order;
+        let BackupOrder { vm, storage, stored_on, job: job_order, .. } = order;
         let was_storage_listed = report.is_ok();
-        let holder = self.0.node.id();
+        let holder = stored_on.and_then(|node| node.parse().ok()).unwrap_or(self.0.node.id());
         let last_good =
             report.as_ref().ok().and_then(|report| self.last_good_backup(report, holder));
-        let outcome = self.attempt_outcome(report, job);
+        let mut outcome = self.attempt_outcome(report, job);
+
+        let copy_to = job_order.as_ref().and_then(|job| job.copy_to.clone());
+        let copy_report = report.as_ref().ok().and_then(|report| report.copy.as_deref());
+        let last_copy = copy_report.map(|report| self.last_good_backup(report, holder));
+        if copy_to.is_some() && last_copy.is_none() {
+            // The run stays due. Its next attempt finds the backup, and repeats only the copy.
+            outcome.created_ms = None;
+        }
 
         self.update_backup_record(&vm, move |record| {
             if was_storage_listed {
                 record.set_last_good_backup(storage, last_good);
                 record.failure = None;
+            }
+            if let Some((storage, last)) = copy_to.zip(last_copy) {
+                record.set_last_good_backup(storage, last);
             }
             outcome.apply_to(record, job_order, requester);
         })
@@ -275,13 +286,17 @@ impl Vms {
 
     /// Returns the worker's context for a request. Only a new backup needs an active storage: a
     /// storage that is full or read-only still has its backups.
-    pub(super) async fn backup_context(
+    pub(crate) async fn backup_context(
         &self,
         request: &BackupRequest,
     ) -> Result<VmContext, ApiError> {
         let id = request.storage();
         let settings = self.settled(&[format!("storage/{id}")]).await?;
-        let allows_inactive = !matches!(request, BackupRequest::Create(_));
+        if let BackupRequest::Create(BackupOrder { stored_on: Some(_), .. }) = request {
+            return Ok(settings.context());
+        }
+        let allows_inactive =
+            !matches!(request, BackupRequest::Create(_) | BackupRequest::Receive(..));
         let context = settings.context_with(|storage| storage == id && allows_inactive);
         let has_storage = context.storages.iter().any(|storage| storage.id == id);
         if !has_storage {

@@ -52,14 +52,18 @@ mod container;
 mod contents;
 mod copy;
 mod create;
+mod destination;
 mod draft;
 mod files;
 mod maintenance;
 mod nbd;
+mod offsite;
+mod offsite_repository;
 mod remote;
 pub(crate) mod repository;
 mod requests;
 mod restore;
+mod steps;
 mod storage_thread;
 #[cfg(test)]
 mod tests;

@@ -6,6 +6,7 @@ use data_encoding::HEXLOWER;
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Edit, Path, Replica};
 use peerage_settings::system_record;
+use peerage_types::id::NodeId;
 use peerage_types::time::is_in_future;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -37,6 +38,19 @@ pub struct BackupJob {
     pub storage: String,
     /// The [pin](crate::pin) of the storage.
     pub location: String,
+    /// The nodes whose storage gets the backups: the first that is not the guest's own. If there is
+    /// none, that is the guest's node, or else one that has the storage.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nodes: Vec<NodeId>,
+    /// The ID of the restic storage that gets a copy of each backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_to: Option<String>,
+    /// Like `location`, for that storage.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub copy_location: String,
+    /// After how many days a guest's backup is booted again, to test it. 0 for never.
+    #[serde(default)]
+    pub boot_days: u16,
     /// Which of its backups are kept.
     pub retention: Retention,
     /// After how many days a backup is verified again. 0 for no verification.
@@ -90,12 +104,14 @@ impl BackupJob {
 
     /// Returns the IDs of the storages that it writes to.
     pub fn storages(&self) -> Vec<&str> {
-        vec![&self.storage]
+        [&self.storage].into_iter().chain(&self.copy_to).map(String::as_str).collect()
     }
 
     /// Returns each of its [storages](Self::storages) with its pin.
     pub fn pins_mut(&mut self) -> Vec<(&str, &mut String)> {
-        vec![(&self.storage, &mut self.location)]
+        let mut pins = vec![(self.storage.as_str(), &mut self.location)];
+        pins.extend(self.copy_to.as_deref().map(|storage| (storage, &mut self.copy_location)));
+        pins
     }
 
     /// Returns a digest that changes whenever a user saves the job, and so accepts the VMs that it
@@ -110,15 +126,21 @@ impl BackupJob {
 
     /// Returns why the job cannot use its storage, if the settings are the reason.
     pub fn storage_problem(&self, id: &str, replica: &Replica, roster: &Roster) -> Option<String> {
-        match BackupStorage::find(&self.storage, replica, roster) {
-            Ok(storage) if storage.matches(&self.location) => None,
-            Ok(_) => Some(format!(
-                "storage/{} was changed after the job was saved: \
-                 `peerage guest backup-job set {id}` accepts the change",
-                self.storage
-            )),
-            Err(error) => Some(error.to_string()),
+        for (storage, pin) in self.storages().into_iter().zip([&self.location, &self.copy_location])
+        {
+            match BackupStorage::find(storage, replica, roster) {
+                Ok(found) if found.matches(pin) => {}
+                Ok(_) => {
+                    return Some(format!(
+                        "storage/{} was changed after the job was saved: \
+                     `peerage guest backup-job set {id}` accepts the change",
+                        storage
+                    ));
+                }
+                Err(error) => return Some(error.to_string()),
+            }
         }
+        None
     }
 
     /// Returns the time of the first run that a VM has not had, which can be in the future. One

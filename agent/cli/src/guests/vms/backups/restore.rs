@@ -25,11 +25,8 @@ pub struct RestoreVmArgs {
     /// The backup, as STORAGE/VM/TIME, or as STORAGE/VM for the newest; with --all, the STORAGE
     backup: String,
     /// Restore each guest on the storage that no node has, after showing the plan
-    #[arg(long, conflicts_with_all = ["name", "on", "in_place", "disk", "storage", "net", "pool", "start"])]
+    #[arg(long, conflicts_with_all = ["name", "on", "in_place", "disk", "storage", "net", "pool", "start", "copy"])]
     all: bool,
-    /// Confirm that the old hosts are off for good: guests that ran start, and backups resume
-    #[arg(long, requires = "all")]
-    owner_is_off: bool,
     /// The new VM, as NAME or NODE/NAME [default: the name in the backup]
     #[arg(conflicts_with = "in_place", add = node_prefix_completer())]
     name: Option<String>,
@@ -39,7 +36,8 @@ pub struct RestoreVmArgs {
     /// Replace the disks and the hardware of the original, which must be stopped
     #[arg(long)]
     in_place: bool,
-    /// Confirm that the original's host is powered off, so that the guest comes back as itself
+    /// Confirm that the original's host is powered off, so that the guest comes back as itself; with
+    /// --all, guests that ran also start, and backups resume
     #[arg(long, conflicts_with_all = ["in_place", "disk", "copy"])]
     owner_is_off: bool,
     /// Make a copy with its own UUID and MAC addresses, even if the original no longer exists

@@ -73,6 +73,8 @@ fn restore_request(
             ..RestoreOptions::default()
         },
         pool: None,
+        owner_is_off,
+        copy: false,
         dry_run: false,
     }
 }
