@@ -44,6 +44,7 @@ topics![
     "migration",
     "snapshots",
     "vm-backups",
+    "offsite-backups",
     "recovery",
     "failover",
     "consoles",
