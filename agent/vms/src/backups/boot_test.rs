@@ -11,8 +11,8 @@ use peerage_backups::jobs::{BackupFailure, BackupRecord};
 use peerage_guest::vm::{
     BackupRequest, RestoreOptions, VmBackup, VmContext, VmId, VmOutcome, VmRequest,
 };
-use peerage_guests::power::PowerRequest;
-use peerage_inventory::power::Action;
+use peerage_guests::PowerRequest;
+use peerage_inventory::Action;
 use peerage_jobs::{Completion, JobContext, JobSpec};
 use tokio::time::{Instant, sleep};
 use tracing::warn;

@@ -65,16 +65,17 @@ pub enum VmCommand {
     Recover(Box<recover::RecoverArgs>),
     /// Back up running or stopped VMs and containers, or list, verify and delete backups
     ///
-    /// Root on its host must have run `peerage helper allow backups`. The files are not encrypted. See
+    /// Root on its host must have run `peerage helper allow backups`. Only restic storages are encrypted. See
     /// `peerage guide vm-backups`.
     Backup(Box<backups::VmBackupArgs>),
     /// Restore a backup as a new VM or container on any node, or in place
     ///
-    /// The backup is verified first. A new VM gets its own UUID and MAC addresses.
+    /// The backup is verified first. A guest that no longer exists comes back as itself. Otherwise the
+    /// result is a copy, with its own UUID and MAC addresses.
     Restore(Box<backups::restore::RestoreVmArgs>),
     /// Back up VMs and containers on a schedule
     #[command(subcommand)]
-    BackupJob(backups::job::BackupJobCommand),
+    BackupJob(Box<backups::job::BackupJobCommand>),
 }
 
 pub(super) async fn run_vm_command(
@@ -91,7 +92,7 @@ pub(super) async fn run_vm_command(
         VmCommand::Backup(args) => backups::run_backup_command(*args, client, console).await,
         VmCommand::Restore(args) => backups::restore::restore_vm(*args, client, console).await,
         VmCommand::BackupJob(command) => {
-            backups::job::run_job_command(command, client, console).await
+            backups::job::run_job_command(*command, client, console).await
         }
         VmCommand::Recover(args) => recover::recover_vm(*args, client, console).await,
         VmCommand::Import(args) => import::import_vm(*args, client, console).await,

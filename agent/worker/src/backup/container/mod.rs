@@ -24,7 +24,6 @@ use crate::container::record::{Record, Work};
 use crate::container::{Containers, Root};
 use crate::error::AtPath as _;
 use crate::state::LockMode;
-use crate::storage::files;
 use crate::worker::Worker;
 
 /// The level of Zstandard that vzdump uses.

@@ -193,7 +193,10 @@ impl Mirror {
     }
 
     /// Repeats a run that meets a lock, after restic has removed the locks of dead processes.
-    fn unlocking<T>(&self, mut run: impl FnMut() -> Result<T, ResticError>) -> Result<T> {
+    fn unlocking<T>(
+        &self,
+        mut run: impl FnMut() -> std::result::Result<T, ResticError>,
+    ) -> Result<T> {
         let result = match run() {
             Err(ResticError::Locked) => {
                 self.restic.run(&["unlock"], self.timeout).and_then(|_| run())

@@ -137,7 +137,7 @@ impl Mirror {
         arguments: &[&str],
         channel: &Channel,
         on_progress: &dyn Fn() -> Result<()>,
-    ) -> Result<Message, ResticError> {
+    ) -> std::result::Result<Message, ResticError> {
         let mut command = self.restic.command(arguments);
         command.current_dir(dir).env("RESTIC_PROGRESS_FPS", "2");
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -147,7 +147,8 @@ impl Mirror {
 
         let mut bytes_done = 0;
         let mut summary = None;
-        for line in process.0.stdout.take().into_iter().flat_map(|out| BufReader::new(out).lines()) {
+        for line in process.0.stdout.take().into_iter().flat_map(|out| BufReader::new(out).lines())
+        {
             let message: Message = serde_json::from_str(&line?).unwrap_or_default();
             // restic also reports while it waits for its server, which is no progress.
             if message.bytes_done > bytes_done {

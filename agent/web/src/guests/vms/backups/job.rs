@@ -12,8 +12,8 @@ use peerage_api::guests::backups::{
     AddBackupJob, BackupJobDetails, GetBackupCoverage, JobOptions, ListBackupJobs, RemoveBackupJob,
     RunBackupJob, SetBackupJob,
 };
+use peerage_api::guests::vms::{StorageUse, VmStorage};
 use peerage_api::{ApiError, ErrorCode};
-use peerage_guest::vm::{StorageUse, VmStorage};
 
 use super::layout::render_page;
 use super::readiness::load_notice;

@@ -29,6 +29,7 @@ use super::target::VmView;
 use super::widgets::Widgets;
 use super::widgets::choices::Choices;
 use super::widgets::entries::{Entries, EntryError, with_rejection_status};
+use crate::view::View;
 use crate::widgets::setup::{Need, notice_for_node};
 
 pub(super) async fn show_vm_backups(page: VmView) -> Response {

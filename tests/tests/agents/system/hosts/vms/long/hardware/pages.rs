@@ -75,7 +75,7 @@ fn change_rare_settings(browser: &Browser) {
         browser.click(&format!("[aria-label='{label}']"));
     };
     edit("Upgrade Hardware revision");
-    browser.wait_for_text("#edit", "version 0.3");
+    browser.wait_for_text("#edit", "I/O threads");
     save(browser, "More hardware");
 
     edit("Edit SMBIOS");
