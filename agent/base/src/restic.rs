@@ -65,7 +65,9 @@ impl ResticError {
         let text = String::from_utf8_lossy(stderr);
         let is_missing = ["does not exist", "no such file", "(404)", "404 Not Found"]
             .iter()
-            .any(|words| text.contains(words));
+            .any(|words| text.contains(words))
+            // S3 also says of an unknown access key that it does not exist.
+            && !text.contains("in our records");
         if text.contains("wrong password or no key found") {
             Self::WrongPassword
         } else if text.contains("repository is already locked") {

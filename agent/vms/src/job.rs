@@ -75,10 +75,16 @@ impl Vms {
                 job.report(&warning_line(warning));
             }
             let preparation = preparation(job.clone());
+            let reserving_task = extras.restoration.as_ref().map(|_| job.id().to_owned());
+            let vms = self.clone();
             let work = self.clone().run_job(request, context, extras, user.to_owned(), job);
             async move {
                 preparation.await?;
-                work.await
+                let result = work.await;
+                if reserving_task.is_some() {
+                    vms.release_reservations(reserving_task).await;
+                }
+                result
             }
         });
         job.saved_id().await
@@ -98,6 +104,7 @@ impl Vms {
         let awaits_identity = restoration.as_ref().is_some_and(Restoration::precedes_start);
         let starts_later = (pool.is_some() || awaits_identity) && request.take_start();
         if let Some(restoration) = &restoration {
+            self.reserve_uuid(restoration, job.id()).await?;
             self.begin_restoration(restoration, pool).await?;
         }
         // The records under the UUID of a stale original belong to the restored guest.

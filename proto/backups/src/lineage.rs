@@ -5,14 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use peerage_cluster::roster::{Roster, is_same_name};
+use peerage_cluster::roster::is_same_name;
 use peerage_crdt::{Edit, Path, Replica};
 use peerage_settings::system_record;
 use peerage_types::id::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::BackupJob;
-use crate::schedule::{BackupSchedule, BackupStorage};
+use crate::schedule::BackupSchedule;
 
 const CLUSTERS: &str = "@lineage/cluster/";
 const MEMBERS: &str = "@lineage/member/";
@@ -28,10 +28,10 @@ pub struct FormerCluster {
     pub name: String,
     /// When its index of VMs was saved, in milliseconds since 1970. 0 if that is unknown.
     pub indexed_ms: u64,
-    /// The jobs that resume once it is gone, each with whether its storage's pin was valid.
-    pub paused_jobs: BTreeMap<String, bool>,
-    /// The schedule that resumes once it is gone, with whether its storage's pin was valid.
-    pub paused_schedule: Option<(BackupSchedule, bool)>,
+    /// The jobs that resume once it is gone.
+    pub paused_jobs: Vec<String>,
+    /// The schedule that resumes once it is gone.
+    pub paused_schedule: Option<BackupSchedule>,
 }
 
 impl FormerCluster {
@@ -50,12 +50,8 @@ impl FormerCluster {
 
     /// Returns the edits that mark all of them as gone, and resume their jobs and their schedule.
     ///
-    /// A restore encrypts a storage's secrets again, which breaks its pins, so those are renewed.
-    pub fn confirmation_edits(
-        replica: &Replica,
-        roster: &Roster,
-        now_ms: u64,
-    ) -> Vec<(Path, Edit)> {
+    /// Their pins stay, so this accepts no change of a storage that was made since the restore.
+    pub fn confirmation_edits(replica: &Replica, now_ms: u64) -> Vec<(Path, Edit)> {
         let mut clusters = Vec::from_iter(Self::all(replica));
         clusters.retain(|(_, cluster)| !cluster.is_gone);
         // The later cluster's edit of a job or of the schedule replaces that of the earlier one.
@@ -66,25 +62,14 @@ impl FormerCluster {
             BackupSchedule::of(replica).is_none() && BackupSchedule::has_passphrase(replica);
         let mut edits = Vec::new();
         for (id, cluster) in clusters {
-            for (job_id, was_pinned) in cluster.paused_jobs {
+            for job_id in cluster.paused_jobs {
                 let Some(job) = jobs.get(&job_id).filter(|job| !job.enabled) else { continue };
-                let mut job = BackupJob { enabled: true, since_ms: now_ms, ..job.clone() };
-                for (storage, pin) in job.pins_mut().into_iter().filter(|_| was_pinned) {
-                    if let Ok(storage) = BackupStorage::find(storage, replica, roster) {
-                        *pin = storage.location;
-                    }
-                }
-                edits.push(job.edit(&job_id));
+                edits.push(
+                    BackupJob { enabled: true, since_ms: now_ms, ..job.clone() }.edit(&job_id),
+                );
             }
-
-            if lacks_schedule && let Some((mut schedule, was_pinned)) = cluster.paused_schedule {
-                schedule.set_ms = now_ms;
-                if was_pinned
-                    && let Ok(storage) = BackupStorage::find(&schedule.storage, replica, roster)
-                {
-                    schedule.location = storage.location;
-                }
-                edits.push(schedule.edit());
+            if lacks_schedule && let Some(schedule) = cluster.paused_schedule {
+                edits.push(BackupSchedule { set_ms: now_ms, ..schedule }.edit());
             }
 
             let Self { name, indexed_ms, .. } = cluster;

@@ -25,6 +25,8 @@ fn files_are_replaced_only_by_atomic_file() {
         "agent/monitor/src/resources/history_file.rs",
         // Moves several files into a backup, and syncs once.
         "agent/store/src/backup/archive.rs",
+        // Puts a directory of a cache into place.
+        "agent/worker/src/backup/offsite/mod.rs",
         // Turns the mark of an incomplete backup into its manifest and back. Neither is temporary.
         "agent/worker/src/backup/repository.rs",
     ];
@@ -48,6 +50,9 @@ fn processes_are_run_only_by_the_runner() {
         "agent/worker/src/storage/rbd/writer.rs",
         // It reads the events of a VM for as long as that has a restored disk.
         "agent/worker/src/reboot/watcher.rs",
+        // restic runs for as long as a restore or an upload, and needs SIGINT to remove its lock.
+        "agent/worker/src/backup/offsite/mount.rs",
+        "agent/worker/src/backup/offsite/upload.rs",
         // These run for as long as the demo does.
         "agent/src/demo/node.rs",
         "agent/src/demo/temp_dir.rs",

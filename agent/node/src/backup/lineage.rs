@@ -5,6 +5,8 @@ use std::time::UNIX_EPOCH;
 
 use peerage_backups::jobs::BackupJob;
 use peerage_backups::lineage::{FormerCluster, FormerMember};
+use peerage_backups::location::PinForm;
+use peerage_backups::pin;
 use peerage_backups::schedule::BackupSchedule;
 use peerage_inventory::vm_index;
 use peerage_types::id::NodeId;
@@ -21,13 +23,12 @@ impl Backup {
         if vm_index::entries(replica).next().is_some() {
             cluster.indexed_ms = self.made_ms().unwrap_or_default();
         }
-        for (id, job) in BackupJob::all(replica).into_iter().filter(|(_, job)| job.enabled) {
-            let is_pinned = job.storage_problem(&id, replica, roster).is_none();
-            cluster.paused_jobs.insert(id, is_pinned);
-        }
-        if let Some(schedule) = BackupSchedule::of(replica) {
-            let is_pinned = schedule.pinned_storage(replica, roster).is_ok();
-            cluster.paused_schedule = Some((schedule, is_pinned));
+        let enabled = BackupJob::all(replica).into_iter().filter(|(_, job)| job.enabled);
+        cluster.paused_jobs = enabled.map(|(id, _)| id).collect();
+        cluster.paused_schedule = BackupSchedule::of(replica);
+        if let Some(schedule) = &mut cluster.paused_schedule {
+            // A pin of 0.4 covers the storage's nodes and a secret, and a restore changes both.
+            pin::convert(&mut schedule.location, &schedule.storage, replica, PinForm::Current);
         }
 
         let mut clusters = FormerCluster::all(replica);

@@ -2,6 +2,8 @@
 
 use peerage_access_proto::{Access, AuditStamp, approval, succession};
 use peerage_backups::jobs::BackupJob;
+use peerage_backups::location::PinForm;
+use peerage_backups::pin;
 use peerage_backups::schedule::{BackupSchedule, SCHEDULE_PATH};
 use peerage_crdt::{Document, Edit, Path};
 use peerage_inventory::record_keys;
@@ -92,7 +94,12 @@ impl Backup {
         // For the same reason, backup jobs are restored as disabled.
         let jobs = BackupJob::all(&self.replica);
         for (id, job) in &jobs {
-            edits.push(BackupJob { enabled: false, requested_ms: 0, ..job.clone() }.edit(id));
+            let mut job = BackupJob { enabled: false, requested_ms: 0, ..job.clone() };
+            // A pin of 0.4 covers the storage's nodes and a secret, and a restore changes both.
+            for (storage, pin) in job.pins_mut() {
+                pin::convert(pin, storage, &self.replica, PinForm::Current);
+            }
+            edits.push(job.edit(id));
         }
         edits.extend(succession::restore_edits(&self.replica));
         let job_notes = jobs.iter().filter(|(_, job)| job.enabled).map(|(id, _)| {

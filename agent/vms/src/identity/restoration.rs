@@ -7,10 +7,11 @@
 use std::collections::BTreeSet;
 
 use peerage_access_proto::{AuditStamp, RestoredRules, SavedRule};
-use peerage_api::ApiError;
+use peerage_api::{ApiError, ErrorCode};
 use peerage_backups::jobs::{BackupJob, BackupRecord, JobRun};
 use peerage_crdt::{Actor, Edit, Path, Replica};
 use peerage_guest::vm::VmId;
+use peerage_inventory::imports::reservations::ImportReservation;
 use peerage_inventory::vm_index;
 use peerage_node::replica::{Edits, Views};
 use peerage_types::id::{GrantId, NodeId, PoolId};
@@ -40,7 +41,7 @@ pub enum RestoredAs {
     Itself {
         /// The nodes whose permissions and tags for the guest apply here from now on.
         former_hosts: BTreeSet<NodeId>,
-        /// The members that are off, and may still have the original.
+        /// The members that are off, and the former ones, which may return with the original.
         stale_hosts: BTreeSet<NodeId>,
     },
 }
@@ -69,6 +70,31 @@ impl Vms {
     /// The replica cannot be written.
     pub async fn copy_deny_rules(&self, original: &VmId, copy: &VmId) -> Result<(), ApiError> {
         self.write_deny_rules(original, copy, Vec::new(), None).await
+    }
+
+    /// Keeps other restores and imports from the UUID of a guest that is not listed yet.
+    pub(crate) async fn reserve_uuid(
+        &self,
+        restoration: &Restoration,
+        task: &str,
+    ) -> Result<(), ApiError> {
+        if matches!(restoration.result, RestoredAs::Copy(_)) {
+            return Ok(());
+        }
+        let reservation = ImportReservation {
+            node: self.0.node.id(),
+            task: task.to_owned(),
+            uuid: restoration.original.to_string(),
+            macs: Default::default(),
+            tags: Vec::new(),
+        };
+        self.reserve(reservation).await.map_err(|error| match error.code {
+            ErrorCode::Refused => ApiError::new(
+                error.code,
+                "another task is restoring this guest: see `peerage task list`, or add --copy",
+            ),
+            _ => error,
+        })
     }
 
     /// Writes what must apply before the guest exists. It is going to join `pool`.

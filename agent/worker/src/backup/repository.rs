@@ -53,6 +53,8 @@ pub(super) struct Repository {
     pub(super) mirror: Option<Arc<Mirror>>,
     /// The VM's lock file on the storage, which stays locked for as long as it is kept here.
     lock: Option<File>,
+    /// For a mirror, the lock of the worker that writes or uploads a staged backup.
+    staging_lock: Option<File>,
     pub(super) channel: Arc<Channel>,
     pub(super) images: Arc<dyn ImageTool>,
     /// Set when the storage answers. The main thread clears it, to detect a stall.
@@ -95,6 +97,7 @@ impl Repository {
             mirror,
             vm: vm.clone(),
             lock: None,
+            staging_lock: None,
             channel: worker.channel.clone(),
             images: worker.images.clone(),
             has_progressed: Arc::default(),
@@ -147,6 +150,9 @@ impl Repository {
     /// Keeps all nodes from deleting backups while a new one is written. The shared lock is enough
     /// for that, because a deletion needs the exclusive lock.
     pub(super) fn lock_for_writing(&mut self) -> Result<()> {
+        if let Some(mirror) = &self.mirror {
+            self.staging_lock = Some(mirror.lock_staging(&self.vm)?);
+        }
         self.lock = Some(self.lock_shared(OFlags::RDWR | OFlags::CREATE)?);
         Ok(())
     }

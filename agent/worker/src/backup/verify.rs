@@ -66,6 +66,9 @@ impl Repository {
             });
             let damage = to_damage(verified)?;
 
+            if let Some(mirror) = self.mirror.as_ref().filter(|_| damage.is_some()) {
+                mirror.check_reachable()?;
+            }
             let verdict = self.store_verdict(name, damage);
             entry.verified_ms = Some(verdict.time_ms);
             entry.damage = verdict.damage;
@@ -74,7 +77,7 @@ impl Repository {
     }
 
     /// Logs and stores a verdict. A failed write only warns, since the storage may be read-only.
-    fn store_verdict(&self, name: &BackupName, damage: Option<String>) -> Verdict {
+    pub(super) fn store_verdict(&self, name: &BackupName, damage: Option<String>) -> Verdict {
         info!(vm = %self.vm, backup = %name, damage, "verification ended");
         let verdict = Verdict { time_ms: now_ms(), damage };
         if let Err(why) = files::write_json(&self.file(name, VERDICT), &verdict) {

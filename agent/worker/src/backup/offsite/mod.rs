@@ -133,6 +133,25 @@ impl Mirror {
         Ok(all.filter(|snapshot| vm.is_none_or(|vm| snapshot.vm == *vm)).cloned().collect())
     }
 
+    /// Fails unless the server answers. Through the mount, an outage looks like damage.
+    pub(super) fn check_reachable(&self) -> Result<()> {
+        let config = self.restic.run(&["--no-lock", "cat", "config"], self.timeout);
+        config.map(drop).map_err(|why| self.error(&why))
+    }
+
+    /// Keeps other workers from a guest's staged backup, which they would take for abandoned.
+    pub(super) fn lock_staging(&self, vm: &VmId) -> Result<File> {
+        let path = format!("{}/{vm}.lock", self.dir);
+        let lock = File::create(&path).at(&path)?;
+        if lock.try_lock().is_err() {
+            fail!(
+                Busy,
+                "another operation on the VM is in progress: see `peerage task list --status running`"
+            );
+        }
+        Ok(lock)
+    }
+
     /// Ends the mount, and drops what is known of the snapshots.
     pub(super) fn reset(&self) {
         *self.state() = State::default();

@@ -23,6 +23,8 @@ const EXPIRED: &str = "expired";
 /// The mark of a repository that has kept a forgotten snapshot, and for how long it counts.
 const REFUSED: &str = "append-only";
 const REFUSAL_LIFETIME: Duration = DAY.saturating_mul(7);
+/// What restic prints if a server refuses a deletion.
+const REFUSALS: [&str; 4] = ["403", "Access Denied", "permission denied", "failed to remove"];
 /// The mark of the last prune.
 const PRUNED: &str = "pruned";
 /// How long a directory without a snapshot stays in the mirror, if it is staged and if it is not.
@@ -58,9 +60,11 @@ impl Mirror {
         // This also ends this worker's own lock.
         self.reset();
         self.unlocking(|| match self.restic.run(&arguments, self.timeout) {
-            Err(ResticError::Locked) => Err(ResticError::Locked),
             // Whether a refused deletion is an error depends on restic's version. The list decides.
-            _ => Ok(()),
+            Err(ResticError::Failed(why)) if REFUSALS.iter().any(|words| why.contains(words)) => {
+                Ok(())
+            }
+            result => result.map(drop),
         })?;
         if self.snapshots(Some(vm))?.iter().any(|snapshot| names.contains(snapshot.tip())) {
             touch(&format!("{}/{REFUSED}", self.dir))?;

@@ -72,7 +72,10 @@ impl Agent {
                         .to_owned(),
                 );
             }
-            RestoredAs::Itself { former_hosts, stale_hosts: whereabouts.offline }
+            RestoredAs::Itself {
+                former_hosts,
+                stale_hosts: &whereabouts.offline | &whereabouts.gone,
+            }
         } else if original.is_container() {
             RestoredAs::Copy(VmId::for_container(rand::random()))
         } else {

@@ -126,8 +126,8 @@ impl Run {
         // This comes last, because only an unconfirmed plan starts the guests that exist.
         if self.owner_is_off && !plan.unconfirmed.is_empty() {
             let now_ms = self.agent.now_ms();
-            let confirmation = self.agent.commit_locally(&self.caller, move |replica, views, _| {
-                Ok(FormerCluster::confirmation_edits(replica, &views.roster, now_ms))
+            let confirmation = self.agent.commit_locally(&self.caller, move |replica, _, _| {
+                Ok(FormerCluster::confirmation_edits(replica, now_ms))
             });
             confirmation.await?;
             self.job.report(
