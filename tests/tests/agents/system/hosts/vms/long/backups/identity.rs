@@ -5,7 +5,7 @@ use peerage_tests::wait::LATER;
 use serde_json::Value;
 
 use crate::system::hosts::vms::backup_site::backup_site;
-use crate::system::hosts::vms::site::{hardware, prints, refuses, run, wait_for};
+use crate::system::hosts::vms::site::{prints, refuses, run, wait_for};
 
 /// Creates the VM `pve-1/web` on a local storage, with a tag and a grant, and backs it up.
 const CREATE: &str = "peerage storage add own type=dir path=/mnt/own content=images --wait all
@@ -23,7 +23,7 @@ fn identity(host: &Host, guest: &str) -> [Value; 5] {
     let path = shown["path"].as_str().unwrap();
     let verdict = run(host, &format!("peerage user can ada guest.console {path} --json"));
     let verdict: Value = serde_json::from_str(&verdict).unwrap();
-    let vm = hardware(host, guest);
+    let vm = host.cli(&["guest", "hardware", guest, "--json"]).assert_exit(0).json();
     [&shown["id"], &shown["tags"], &vm["nets"][0]["mac"], &vm["onboot"], &verdict["allowed"]]
         .map(Value::clone)
 }

@@ -65,6 +65,7 @@ fn job_writes_increments_to_a_rest_server_and_restores_them() {
 
     // 1 % of the disk, in scattered writes.
     for cluster in 0..10 {
+        run(host, "head -c 64k /dev/urandom >/srv/data");
         let write = format!("write -s /srv/data {}k 64k", cluster * 6400 + 64);
         disk_io(host, "a", 0, &write);
     }

@@ -30,7 +30,7 @@ pub(super) fn rebuild(kit: &HostKit, provide_storage: impl FnOnce(&Site) -> Stri
     build_cluster(&site[..3], &storage);
     let before = describe(&site[0]);
     let page = run(&site[0], "cat /root/kit.toml").replace('\n', "\r\n");
-    site.iter_mut().take(3).for_each(Host::power_off);
+    site.iter_mut().take(3).for_each(Host::power_cut);
 
     let hosts = &site[3..];
     let first = &hosts[0];
