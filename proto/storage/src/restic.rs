@@ -80,13 +80,12 @@ impl ResticRepository {
                 );
                 return Err(FieldProblem::at("host-key", message));
             }
-        } else if matches!(server, Server::S3) && self.username.is_none() {
+        } else if matches!(server, Server::S3)
+            && self.username.as_ref().zip(self.secret_key.as_ref()).is_none()
+        {
             // Without keys, restic would ask the metadata service of a cloud for the host's own.
             let message = "an S3 repository needs username (the access key ID) and secret-key";
             return Err(FieldProblem::at("username", message));
-        } else if self.username.is_some() != self.secret_key.is_some() {
-            let field = if self.username.is_some() { "secret-key" } else { "username" };
-            return Err(FieldProblem::at(field, "username and secret-key must be set together"));
         }
         Ok(())
     }

@@ -50,6 +50,7 @@ const CONSUMERS: &[(&str, &[&str])] = &[
         "storage",
         &[
             "proto/storage/src/mount.rs",
+            "proto/storage/src/restic.rs",
             "proto/storage/src/volume.rs",
             "proto/guest/src/vm/storage/mod.rs",
             APPLY,

@@ -102,6 +102,7 @@ fn decisions_read_neither_messages_nor_versions() {
         "agent/worker/src/container/engine.rs",
         "agent/worker/src/failover/guard.rs",
         "agent/worker/src/system/incus.rs",
+        "agent/worker/src/backup/offsite/upkeep.rs",
         "agent/worker/src/storage/rbd/location.rs",
         "agent/worker/src/storage/zfs.rs",
         // These compare two messages, so as not to repeat one.

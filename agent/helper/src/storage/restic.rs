@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use peerage_backups::schedule::expired_files;
+use peerage_base::process::RunError;
 use peerage_base::restic::{Restic, ResticError};
 use peerage_storage::{CLUSTER_SNAPSHOT_HOST, ResticRepository};
 use serde::Deserialize;
@@ -28,8 +29,12 @@ impl Snapshot {
 /// Checks that the password opens the repository. With `creates`, a missing one is created.
 pub(super) fn probe(repository: &ResticRepository, creates: bool) -> Result<(), ResticError> {
     let restic = Restic::new(repository)?;
-    match restic.run(&["--no-lock", "cat", "config"], TIMEOUT) {
-        Err(ResticError::NoRepository) if creates => restic.run(&["init"], TIMEOUT).map(drop),
+    match restic.run(&["--no-lock", "cat", "config"], TIMEOUT / 2) {
+        // restic 0.18 keeps waiting for a bucket that does not exist. `init` creates the bucket, and
+        // never replaces a repository.
+        Err(ResticError::NoRepository | ResticError::Run(RunError::TimedOut(_))) if creates => {
+            restic.run(&["init"], TIMEOUT).map(drop)
+        }
         result => result.map(drop),
     }
 }

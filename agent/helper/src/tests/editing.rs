@@ -35,7 +35,7 @@ async fn allow_and_deny_are_idempotent_and_keep_comments() {
     for status in Capability::ALL.into_iter().map(|capability| open(&host).status(capability)) {
         assert!(status.allowed && !status.limited, "{status:?}");
     }
-    assert_eq!(open(&host).status(Capability::Storage).types.len(), 11);
+    assert_eq!(open(&host).status(Capability::Storage).types.len(), 12);
     assert_eq!(allow(&host, &Vec::from_iter(Capability::ALL.into_iter())), allowed);
     let denied = deny(&host, &Vec::from_iter(Capability::ALL.into_iter()));
     assert!(denied.parse::<toml::Table>().unwrap().is_empty(), "{denied}");

@@ -1,7 +1,7 @@
 //! Chooses the node whose storage gets a backup.
 
-use peerage_cluster::roster::Roster;
 use peerage_api::error::{ApiError, ErrorCode};
+use peerage_cluster::roster::Roster;
 use peerage_types::id::NodeId;
 
 use crate::{VmSettings, Vms};
@@ -36,8 +36,9 @@ impl Vms {
         // Another node protects more, even if it must be waited for. Among equals the first wins, so
         // that the backups stay in one chain.
         let alive = membership.members.alive();
-        let best =
-            candidates.into_iter().min_by_key(|node| (*node == membership.me, !alive.contains(node)));
+        let best = candidates
+            .into_iter()
+            .min_by_key(|node| (*node == membership.me, !alive.contains(node)));
         if best.is_none() && !named.is_empty() {
             let message = "none of the chosen nodes has the storage: see `peerage storage list`";
             return Err(ApiError::new(ErrorCode::Refused, message));

@@ -1,4 +1,4 @@
-//! Has a worker keep up each restic storage that a job uses: it forgets the backups that a job could
+//! Has a worker keep up each restic storage that a job or the schedule uses: it forgets the backups that a job could
 //! not, and prunes.
 //!
 //! A prune locks the whole repository, so the nodes of a storage take turns, one on each day.
@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use peerage_backups::jobs::BackupJob;
+use peerage_backups::schedule::BackupSchedule;
 use peerage_guest::vm::{BackupRequest, StorageBackend, VmErrorKind, VmRequest};
 use peerage_node::membership::Membership;
 use tokio::time::sleep;
@@ -25,8 +26,10 @@ impl Vms {
             let jobs = membership.replica.read(BackupJob::all).await.unwrap_or_default();
             // The jobs of a restored cluster are disabled for as long as it may be a trial.
             let enabled = jobs.into_values().filter(|job| job.enabled);
-            let storages: BTreeSet<String> =
+            let mut storages: BTreeSet<String> =
                 enabled.flat_map(|job| job.copy_to.into_iter().chain([job.storage])).collect();
+            let schedule = membership.replica.read(BackupSchedule::of).await.unwrap_or_default();
+            storages.extend(schedule.map(|schedule| schedule.storage));
             for storage in storages {
                 self.keep_up(membership, storage).await;
             }
@@ -43,7 +46,9 @@ impl Vms {
         let roster = membership.roster();
         let mut nodes = membership.members.alive();
         nodes.insert(membership.me);
-        nodes.retain(|node| *node == membership.me || settings.is_storage_enabled(&storage, &roster, node));
+        nodes.retain(|node| {
+            *node == membership.me || settings.is_storage_enabled(&storage, &roster, node)
+        });
         let turn = (self.0.node.now().wall_ms / DAY_MS) as usize % nodes.len();
         let prunes = nodes.iter().nth(turn) == Some(&membership.me);
 

@@ -65,6 +65,7 @@ fn documents_with_secrets(port: u16) -> Value {
         "credentials/db": {"value": secret},
         "storage/ceph": {"type": "cephfs", "monhost": [host], "keyring": secret},
         "storage/pbs": {"type": "pbs", "server": host, "datastore": "d", "username": "u@pbs", "password": secret, "encryption-key": secret},
+        "storage/restic": {"type": "restic", "repository": format!("rest:http://{host}:{port}/"), "username": "u", "password": secret, "secret-key": secret, "ssh-key": secret},
         "storage/smb": {"type": "cifs", "server": host, "share": "s", "username": "u", "password": secret},
     })
 }

@@ -258,9 +258,13 @@ fn dropped_vm_and_job_that_cannot_run_are_reported_before_the_next_run() {
     create_vm(&fleet[0], "pve-2", "db", &json!({}));
     run(&fleet, "guest tag pve-2/db --add prod");
     run(&fleet, "storage add near type=dir path=/mnt/near content=backup nodes=pve-1");
-    run(&fleet, "guest backup-job add nightly --storage near --target tag:prod --schedule 2-29");
+    run(
+        &fleet,
+        "guest backup-job add nightly --storage near --on pve-1 --target tag:prod --schedule 2-29",
+    );
+    run(&fleet, "storage set near nodes=pve-2");
     wait_for_notice(&fleet, "a backup job cannot run", true);
-    wait_for_problem(&fleet, "not active on the VM's node");
+    wait_for_problem(&fleet, "none of its nodes has its storage");
     assert_diagnosed("pve-2/db: the backup job nightly cannot run");
     run(&fleet, "guest backup-job set nightly --storage vault --exclude tag:scratch");
     wait_for_notice(&fleet, "a backup job cannot run", false);

@@ -10,8 +10,8 @@ mod jobs;
 pub(crate) mod moved;
 mod recheck;
 mod restore;
-mod restored_identity;
 mod restore_all;
+mod restored_identity;
 mod search;
 
 use std::cmp::Reverse;

@@ -24,8 +24,6 @@ fn container_is_created_changed_backed_up_migrated_and_removed() {
 
     run(second, "peerage guest snapshot add dns one; peerage guest backup dns --storage san");
     run(second, &inside("dns", "echo two >/srv/data"));
-    prints(second, "peerage guest backup files san/dns /srv", "data");
-    assert_eq!(run(second, "peerage guest backup files san/dns /srv/data --get --output -"), "one");
     run(second, "peerage guest set dns --memory 128M --name web; peerage guest migrate web pve-2");
     assert_eq!(run(first, &inside("pve-2/web", "cat /srv/data")), "two");
     run(first, "peerage guest snapshot rollback web one --yes");
@@ -39,4 +37,8 @@ fn container_is_created_changed_backed_up_migrated_and_removed() {
         "for name in web old; do peerage guest kill $name; peerage guest remove $name --yes; done",
     );
     assert_eq!([wait_until_settled(first), wait_until_settled(second)], [0, 0]);
+
+    // This comes last, because the worker that reads the files stays for some minutes.
+    prints(second, "peerage guest backup files san/dns /srv", "data");
+    assert_eq!(run(second, "peerage guest backup files san/dns /srv/data --get --output -"), "one");
 }
