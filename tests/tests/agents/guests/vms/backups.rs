@@ -266,7 +266,7 @@ fn dropped_vm_and_job_that_cannot_run_are_reported_before_the_next_run() {
     wait_for_notice(&fleet, "a backup job cannot run", true);
     wait_for_problem(&fleet, "none of its nodes has its storage");
     assert_diagnosed("pve-2/db: the backup job nightly cannot run");
-    run(&fleet, "guest backup-job set nightly --storage vault --exclude tag:scratch");
+    run(&fleet, "guest backup-job set nightly --storage vault --on pve-2 --exclude tag:scratch");
     wait_for_notice(&fleet, "a backup job cannot run", false);
     wait_for_problem(&fleet, "null");
 
