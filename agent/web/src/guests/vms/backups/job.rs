@@ -91,8 +91,8 @@ fn propose_place(view: &View, entries: &mut Entries) {
     if let [only] = view.storages_for("backup").as_slice() {
         entries.set("storage", only);
     }
-    if let [first, second, ..] = &view.permitted_nodes()[..] {
-        entries.set("nodes", &format!("{}, {}", first.name, second.name));
+    if let [first, second, ..] = view.permitted_nodes() {
+        entries.set("nodes", format!("{}, {}", first.name, second.name));
     }
 }
 
