@@ -60,7 +60,7 @@ impl From<io::Error> for ResticError {
 
 impl ResticError {
     /// Reads the standard error of a failed run. Before 0.17, every failure has the exit code 1, so
-    /// only the text tells them apart.
+    /// only the text distinguishes them.
     pub fn from_stderr(stderr: &[u8]) -> Self {
         let text = String::from_utf8_lossy(stderr);
         let is_missing = ["does not exist", "no such file", "(404)", "404 Not Found"]

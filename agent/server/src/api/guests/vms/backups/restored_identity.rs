@@ -20,7 +20,7 @@ use crate::api::{Agent, VisibilityFilter};
 
 /// Where the original of a backup is, or may be.
 #[derive(Default)]
-struct Whereabouts {
+struct OriginalNodes {
     /// The online members that have it.
     online: BTreeSet<NodeId>,
     /// The other members that have it, or that cannot be asked.
@@ -46,22 +46,22 @@ impl Agent {
     ) -> ApiResult<()> {
         let original = backup.id.uuid.clone();
         let (mut saved, provenance) = self.vms.open_identity(backup).await?;
-        let whereabouts = self.locate_original(backup).await?;
+        let original_nodes = self.locate_original(backup).await?;
 
-        let result = if is_itself(visibility, request, &whereabouts, &mut planner.notes)? {
+        let result = if is_itself(visibility, request, &original_nodes, &mut planner.notes)? {
             let former_hosts =
-                self.former_hosts(visibility, &original, &saved, provenance, &whereabouts);
+                self.former_hosts(visibility, &original, &saved, provenance, &original_nodes);
             let mut hosts = Vec::from_iter(former_hosts.iter().copied());
             hosts.push(self.node.id());
 
             // What the replica still has is newer than the backup.
             let labels = require_membership(&self.node)?.labels();
             let tags = labels.tags_across(&hosts, original.engine(), original.as_str());
-            if whereabouts.is_current || !tags.is_empty() {
+            if original_nodes.is_current || !tags.is_empty() {
                 saved.tags.clear();
             }
             if pool.is_none() && request.pool.is_none() {
-                let saved_pool = saved.pool.as_ref().filter(|_| !whereabouts.is_current);
+                let saved_pool = saved.pool.as_ref().filter(|_| !original_nodes.is_current);
                 *pool = former_pool(visibility, &original, &hosts, saved_pool, planner);
             }
             if provenance == Provenance::Untrusted {
@@ -74,7 +74,7 @@ impl Agent {
             }
             RestoredAs::Itself {
                 former_hosts,
-                stale_hosts: &whereabouts.offline | &whereabouts.gone,
+                stale_hosts: &original_nodes.offline | &original_nodes.gone,
             }
         } else if original.is_container() {
             RestoredAs::Copy(VmId::for_container(rand::random()))
@@ -88,7 +88,7 @@ impl Agent {
         Ok(())
     }
 
-    async fn locate_original(&self, backup: &VmBackup) -> ApiResult<Whereabouts> {
+    async fn locate_original(&self, backup: &VmBackup) -> ApiResult<OriginalNodes> {
         let id = &backup.id.uuid;
         let key = GuestKey { engine: id.engine(), key: id.to_string() };
         let membership = require_membership(&self.node)?;
@@ -110,7 +110,7 @@ impl Agent {
         nodes.retain(|node| roster.is_current(&node.id) && !stale.contains(&node.id));
         let listings = self.fetch_guests_of(&nodes).await;
 
-        let mut found = Whereabouts::default();
+        let mut found = OriginalNodes::default();
         found.gone.extend(indexed.iter().filter(|node| !roster.is_current(node)));
         found.is_current = !found.gone.is_empty();
         found.gone.extend(origin.filter(|node| !roster.is_current(node)));
@@ -142,12 +142,12 @@ impl Agent {
         id: &VmId,
         saved: &SavedIdentity,
         provenance: Provenance,
-        whereabouts: &Whereabouts,
+        original_nodes: &OriginalNodes,
     ) -> BTreeSet<NodeId> {
         let policy = &visibility.policy;
         let mut hosts = self.vms.recorded_hosts(id);
         hosts.retain(|host| !policy.roster.is_current(host));
-        hosts.extend(whereabouts.offline.iter().chain(&whereabouts.gone));
+        hosts.extend(original_nodes.offline.iter().chain(&original_nodes.gone));
         hosts.extend(saved.rules.iter().filter_map(|rule| rule.current_node(&policy.access)));
         match provenance {
             Provenance::Member(signer) => hosts.extend([signer]),
@@ -188,7 +188,7 @@ impl Agent {
 fn is_itself(
     visibility: &VisibilityFilter,
     request: &RestoreVm,
-    Whereabouts { online, offline, has_suspect, .. }: &Whereabouts,
+    OriginalNodes { online, offline, has_suspect, .. }: &OriginalNodes,
     notes: &mut Vec<String>,
 ) -> ApiResult<bool> {
     if request.copy {

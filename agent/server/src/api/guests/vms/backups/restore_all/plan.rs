@@ -49,7 +49,7 @@ impl Agent {
         plan.unconfirmed.extend(census.unconfirmed.values().cloned());
         let backups = self.backups_by_guest(caller, storage, &census, &mut plan.warnings).await?;
 
-        // A cluster that was created anew has no lineage, so it takes the guests of any cluster.
+        // A newly created cluster has no lineage, so it takes the guests of any cluster.
         let origins =
             Vec::from_iter(backups.values().flatten().map(|backup| &backup.origin.cluster));
         if !origins.iter().any(|cluster| census.clusters.contains_key(*cluster)) {
