@@ -21,7 +21,7 @@ pub(super) const GRANT: &str = "grant";
 pub(super) const SUSPENDED: &str = "rests";
 
 /// The key by which a revocation says that the removal of a guest has caused it.
-pub(super) const WITH_GUEST: &str = "with_guest";
+const WITH_GUEST: &str = "with_guest";
 
 /// Maximum length of a grant's comment, in characters.
 pub const REASON_CHARS_MAX: usize = 500;
@@ -123,6 +123,8 @@ pub struct Grant {
     pub who: Option<String>,
     /// Whether the grant was revoked.
     pub ended: bool,
+    /// Whether only the removal of its guest has revoked it, so that it returns with the guest.
+    pub ended_with_guest: bool,
 }
 
 /// The default grant for each class of local users. Each applies until an explicit grant to that
@@ -154,6 +156,7 @@ impl Grant {
             reason: None,
             who: None,
             ended: false,
+            ended_with_guest: false,
         }
     }
 
@@ -209,6 +212,8 @@ impl Grant {
             reason: stored["reason"].as_str().map(str::to_owned),
             who: stored["who"].as_str().map(str::to_owned),
             ended: record.is_set_by_any(REMOVED),
+            ended_with_guest: record.is_set_by_any(REMOVED)
+                && record.concurrent_values(REMOVED).all(|stamp| stamp[WITH_GUEST] == true),
         })
     }
 

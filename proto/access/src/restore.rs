@@ -165,7 +165,9 @@ impl Access {
             None => grant.place.clone(),
         };
         let mut edit = Grant { to, place, ..grant.clone() }.create_edit(stamp);
-        if grant.ended {
+        if grant.ended_with_guest {
+            edit.set.extend(Grant::revoke_with_guest_edit(stamp).set);
+        } else if grant.ended {
             edit.set.extend(Grant::revoke_edit(stamp).set);
         }
         Some(edit)

@@ -12,8 +12,8 @@ use peerage_types::id::{GrantId, NodeId, PoolId};
 use serde::{Deserialize, Serialize};
 
 use crate::access_map::Access;
-use crate::grant::{Grant, Grantee, WITH_GUEST};
-use crate::record::{AuditStamp, REMOVED, Record, Subject};
+use crate::grant::{Grant, Grantee};
+use crate::record::{AuditStamp, Record, Subject};
 use crate::resource_path::ResourcePath;
 use crate::role::RoleRef;
 
@@ -163,9 +163,7 @@ impl RestoredRules<'_> {
     /// for another reason.
     fn unused_id(&self, mut id: GrantId) -> Option<GrantId> {
         while let Some(record) = Record::load(self.replica, &Subject::Grant(id).path()) {
-            let has_ended_with_guest = record.is_set_by_any(REMOVED)
-                && record.concurrent_values(REMOVED).all(|stamp| stamp[WITH_GUEST] == true);
-            if !has_ended_with_guest {
+            if !Grant::from_record(id, &record)?.ended_with_guest {
                 return None;
             }
             id = successor(id);

@@ -311,6 +311,25 @@ fn grant_returns_with_its_guest_until_a_user_revokes_it() {
 }
 
 #[test]
+fn grant_of_a_removed_guest_returns_in_a_restored_cluster() {
+    let (mut side, [first, ..]) = cluster();
+    side.add_rule(BuiltInRole::VmUser, &format!("/nodes/pve-1/guests/libvirt/{UUID}"), false);
+    let saved = SavedRule::all_on(&Access::of(&side.replica), first, &vm());
+    side.revoke_all(Grant::revoke_with_guest_edit);
+
+    let mut restored = partition_side_with_founder(8, 8);
+    let node = restored.add_member(8, "pve-8");
+    let roster = Roster::of(&side.replica);
+    restored.write_all(
+        Access::of(&side.replica).plan_restore(&roster, |_| Some(node), &audit_stamp()).edits,
+    );
+    assert!(!restored.alice_may(Privilege::GuestPower, node));
+
+    restored.restore(node, &vm(), &saved, None);
+    assert!(restored.alice_may(Privilege::GuestPower, node));
+}
+
+#[test]
 fn copy_keeps_the_deny_rules_of_its_original_and_of_its_pool() {
     let copy = GuestKey { key: UUID.replace('1', "2"), ..vm() };
     let own_path = format!("/nodes/pve-1/guests/libvirt/{UUID}");
