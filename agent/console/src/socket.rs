@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt as _, StreamExt as _};
+use peerage_api::ApiResult;
 use peerage_api::duplex::{Control, MESSAGE_BYTES_MAX, Message, ProtocolError};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Mutex;
@@ -117,6 +118,22 @@ impl MessageSocket {
                 },
                 Frame::Close(_) => return Err(SocketError::Closed),
                 Frame::Ping(_) | Frame::Pong(_) | Frame::Frame(_) => {}
+            }
+        }
+    }
+
+    /// Receives and acknowledges the next data of a download, or `None` once it is complete. The
+    /// inner error is the sender's. Unlike the other methods, this one is not cancel-safe.
+    pub async fn receive_chunk(&self) -> Result<ApiResult<Option<Bytes>>, SocketError> {
+        loop {
+            match self.receive().await? {
+                Message::Data(_, data) => {
+                    self.send(Control::Ack { bytes: data.len() as u32 }).await;
+                    return Ok(Ok(Some(data)));
+                }
+                Message::Control(Control::Exit { .. }) => return Ok(Ok(None)),
+                Message::Control(Control::Error(error)) => return Ok(Err(error)),
+                Message::Control(_) => {}
             }
         }
     }

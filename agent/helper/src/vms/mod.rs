@@ -93,12 +93,16 @@ pub fn read_failover(state_dir: &Path) -> Result<Option<AllowedFailover>, GuestE
 }
 
 fn read_allowlist_of(state_dir: &Path) -> Result<Allowlist, AllowlistError> {
-    let allowlist_path = if state_dir == Path::new(STATE_DIR) {
+    Allowlist::read(&allowlist_path_of(state_dir))
+}
+
+/// Returns the allowlist that has this [state directory](state_dir).
+pub fn allowlist_path_of(state_dir: &Path) -> PathBuf {
+    if state_dir == Path::new(STATE_DIR) {
         FILE.into()
     } else {
         state_dir.with_file_name("helper.toml")
-    };
-    Allowlist::read(&allowlist_path)
+    }
 }
 
 /// Returns the directory with the specs of this host's VMs.

@@ -24,8 +24,15 @@ const ENTRIES_MAX: usize = 1000;
 /// listing then fits into a response between nodes.
 const LISTING_BYTES_MAX: usize = 256 << 10;
 
-/// Maximum length of a download's name, in characters. File systems allow 255 bytes.
-const DOWNLOAD_NAME_CHARS_MAX: usize = 60;
+/// Maximum length of a download's name without `.tar`. File systems allow 255 bytes.
+const DOWNLOAD_NAME_BYTES_MAX: usize = 251;
+
+/// Maximum length of the extension that a shortened name keeps, with its dot.
+const EXTENSION_BYTES_MAX: usize = 16;
+
+/// What Windows forbids in a name, what makes a shell run a command, and the replacement for bytes
+/// that are not UTF-8.
+const UNSAFE_CHARACTERS: &str = "\"*:<>?\\|$`;\u{fffd}";
 
 /// An absolute path inside a guest, without `.` and `..`.
 #[derive(
@@ -84,12 +91,18 @@ impl GuestPath {
     /// Returns a harmless name under which to save this file, or the tar archive of this folder.
     pub fn download_name(&self, is_folder: bool) -> String {
         let mut name = String::new();
-        for character in String::from_utf8_lossy(self.name()).chars().take(DOWNLOAD_NAME_CHARS_MAX)
-        {
-            let is_safe = character.is_alphanumeric()
-                || "._+@".contains(character)
-                || (!name.is_empty() && "- ".contains(character));
-            name.push(if is_safe { character } else { '_' });
+        for character in String::from_utf8_lossy(self.name()).chars() {
+            let is_unsafe = is_misleading(character)
+                || UNSAFE_CHARACTERS.contains(character)
+                || (name.is_empty() && "- ".contains(character));
+            name.push(if is_unsafe { '_' } else { character });
+        }
+
+        if name.len() > DOWNLOAD_NAME_BYTES_MAX {
+            let dot = name.rfind('.').filter(|dot| name.len() - dot <= EXTENSION_BYTES_MAX);
+            let extension = name.split_off(dot.unwrap_or(name.len()));
+            name.truncate(name.floor_char_boundary(DOWNLOAD_NAME_BYTES_MAX - extension.len()));
+            name.push_str(&extension);
         }
         if name.is_empty() {
             name.push_str("root");
@@ -154,10 +167,7 @@ pub fn escape_name(name: &[u8]) -> String {
     let mut text = String::new();
     for chunk in name.utf8_chunks() {
         for character in chunk.valid().chars() {
-            // These are invisible, break the line or reverse the text's direction.
-            let is_misleading = character.is_control()
-                || matches!(character, '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-            if is_misleading {
+            if is_misleading(character) {
                 push_escaped(&mut text, character.to_string().as_bytes());
             } else if character == '\\' {
                 text.push_str(r"\\");
@@ -168,6 +178,12 @@ pub fn escape_name(name: &[u8]) -> String {
         push_escaped(&mut text, chunk.invalid());
     }
     text
+}
+
+/// Returns whether a character is invisible, breaks the line or reverses the text's direction.
+fn is_misleading(character: char) -> bool {
+    character.is_control()
+        || matches!(character, '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 fn push_escaped(text: &mut String, bytes: &[u8]) {
@@ -325,6 +341,19 @@ mod tests {
     fn download_names_are_harmless() {
         assert_eq!(GuestPath::from_bytes(b"/etc/-a\"\r\n;b").download_name(false), "_a____b");
         assert_eq!(GuestPath::default().download_name(true), "root.tar");
+        assert_eq!(GuestPath::from_bytes(b"a\\\xff\xe2\x80\xae").download_name(false), "a___");
+    }
+
+    #[test]
+    fn download_names_keep_ordinary_text_and_the_extension() {
+        let longest = format!("{}.pdf", "a".repeat(247));
+        for name in ["report (final).docx", "Q&A, Ada's [2].txt", "報告（一）.odt", &longest] {
+            assert_eq!(GuestPath::from_bytes(name.as_bytes()).download_name(false), name);
+        }
+        assert_eq!(GuestPath::from_bytes(longest.as_bytes()).download_name(true).len(), 255);
+
+        let too_long = GuestPath::from_bytes(format!("{}.pdf", "檔".repeat(200)).as_bytes());
+        assert_eq!(too_long.download_name(false), format!("{}.pdf", "檔".repeat(82)));
     }
 
     #[test]

@@ -14,6 +14,7 @@ use peerage_guest::vm::files::{
 use peerage_vm::{Result, fail};
 use rustix::fs::FileType;
 
+use super::fstab::{MissingMounts, local_mount_points};
 use super::guestfish::Guestfish;
 use super::{FileTree, not_found, to_time_ms};
 
@@ -26,11 +27,18 @@ pub(super) struct DiskTree {
     views: BTreeMap<GuestPath, Vec<(String, String)>>,
     /// The root of the view that is mounted.
     mounted: Option<GuestPath>,
+    /// What the system's own view lacks. It is known once that view has been mounted.
+    missing: MissingMounts,
 }
 
 impl DiskTree {
     pub(super) fn inspect(guestfish: Guestfish) -> Result<Self> {
-        let mut tree = Self { guestfish, views: BTreeMap::new(), mounted: None };
+        let mut tree = Self {
+            guestfish,
+            views: BTreeMap::new(),
+            mounted: None,
+            missing: MissingMounts::default(),
+        };
         for (device, kind) in tree.pairs("list-filesystems", &[])? {
             if let Some(name) = device.strip_prefix("/dev/")
                 && !matches!(&*kind, "swap" | "unknown")
@@ -95,15 +103,20 @@ impl DiskTree {
             if self.mounted.as_ref() != Some(root) {
                 self.mounted = None;
                 self.guestfish.call("umount-all", &[])?;
+                let mut mounted_points = Vec::new();
                 for (point, device) in mounts {
                     let mounted =
                         self.guestfish.call("mount-ro % %", &[device.as_bytes(), point.as_bytes()]);
                     if point == "/" {
                         mounted?;
-                    } else {
+                    } else if unless_refused(mounted)?.is_none() {
                         // An fstab can name a disk that the backup leaves out.
-                        unless_refused(mounted)?;
+                        continue;
                     }
+                    mounted_points.push(GuestPath::from_bytes(point.as_bytes()));
+                }
+                if root.names().is_empty() {
+                    self.missing = find_missing_mounts(&mut self.guestfish, &mounted_points)?;
                 }
                 self.mounted = Some(root.clone());
             }
@@ -150,11 +163,14 @@ impl FileTree for DiskTree {
             return Ok((path.clone(), FileEntry::default()));
         }
         let Some((root, inner)) = self.enter(path)? else { return Err(not_found(path)) };
+        self.missing.check_path(path)?;
         let real = match self.guestfish.call("realpath %", &[&inner]) {
             Err(why) if why.kind == VmErrorKind::NotFound => return Err(not_found(path)),
             real => real?,
         };
-        Ok((root.join(&[b".", &real[..]].concat()), self.describe(&real)?))
+        let resolved = root.join(&[b".", &real[..]].concat());
+        self.missing.check_path(&resolved)?;
+        Ok((resolved, self.describe(&real)?))
     }
 
     fn list(&mut self, folder: &GuestPath, after: Option<String>) -> Result<FileListing> {
@@ -197,13 +213,35 @@ impl FileTree for DiskTree {
         self.copy("download % -", file, output)
     }
 
-    fn write_folder(&mut self, folder: &GuestPath, output: &mut dyn Write) -> Result<()> {
+    fn check_archive(&mut self, folder: &GuestPath) -> Result<()> {
         // The appliance passes the path through a shell, which drops line feeds.
         if folder.to_bytes().contains(&b'\n') {
             fail!(Refused, "this path cannot be read by itself: download a folder above it");
         }
+        self.enter(folder)?;
+        self.missing.check_archive(folder)
+    }
+
+    fn write_folder(&mut self, folder: &GuestPath, output: &mut dyn Write) -> Result<()> {
         self.copy("tar-out % - numericowner:true xattrs:true acls:true", folder, output)
     }
+}
+
+/// Compares the fstab of the mounted system with the mounts that have succeeded.
+fn find_missing_mounts(guestfish: &mut Guestfish, mounted: &[GuestPath]) -> Result<MissingMounts> {
+    let fstab = unless_refused(guestfish.call("download /etc/fstab -", &[]))?.unwrap_or_default();
+    let mut missing = Vec::new();
+    for point in local_mount_points(&String::from_utf8_lossy(&fstab)) {
+        if mounted.contains(&point) {
+            continue;
+        }
+        // A mount point can be reached through a link, such as `/home` for `/var/home`.
+        let inner = [b"/.", &point.to_bytes()[..]].concat();
+        let real = unless_refused(guestfish.call("realpath %", &[&inner]))?;
+        missing.push(point);
+        missing.extend(real.as_deref().map(GuestPath::from_bytes));
+    }
+    Ok(MissingMounts(missing))
 }
 
 /// Turns the error of one command, after which the appliance still works, into `None`.

@@ -1,11 +1,13 @@
 //! Lists and reads the files inside a backup. This host's kernel mounts none of them.
 //!
 //! Opening a backup is slow, so one worker answers queries until the agent ends it. It holds the
-//! repository's lock only during a query, so an idle worker never delays a deletion.
+//! repository's lock only during a query, and no lock of restic at all, so an idle worker never
+//! delays a deletion.
 
 mod appliance;
 mod archive;
 mod disks;
+mod fstab;
 mod guestfish;
 #[cfg(test)]
 mod tests;
@@ -16,7 +18,8 @@ use std::sync::mpsc::Receiver;
 use peerage_guest::vm::files::{
     FileEntry, FileKind, FileListing, FileQuery, FileReply, GuestPath, escape_name,
 };
-use peerage_guest::vm::{BackupRef, VmError, VmErrorKind, VmEvent};
+use peerage_guest::vm::{BackupRef, BackupRequest, VmError, VmErrorKind, VmEvent, VmRequest};
+use peerage_helper::vms::{allowlist_path_of, read_policy};
 use peerage_inventory::Kind;
 use peerage_vm::backup::ROOTFS_FILE;
 use peerage_vm::{Result, fail};
@@ -42,6 +45,12 @@ trait FileTree {
 
     fn write_file(&mut self, file: &GuestPath, output: &mut dyn Write) -> Result<()>;
 
+    /// Refuses a folder that cannot be archived whole. A browser shows no error once the data has
+    /// begun.
+    fn check_archive(&mut self, _folder: &GuestPath) -> Result<()> {
+        Ok(())
+    }
+
     /// Writes a tar archive, whose paths are relative to the folder.
     fn write_folder(&mut self, folder: &GuestPath, output: &mut dyn Write) -> Result<()>;
 }
@@ -49,6 +58,13 @@ trait FileTree {
 /// Opens a backup without verifying it, and answers the queries in `frames`.
 pub(super) fn browse(worker: &Worker, id: &BackupRef, frames: &Receiver<Vec<u8>>) -> Result<()> {
     let storage = StorageThread::start(worker, &id.storage, &id.uuid)?;
+    storage.run(|repository| {
+        if let Some(mirror) = &repository.mirror {
+            mirror.skip_locking();
+        }
+        Ok(())
+    })?;
+
     let name = id.backup.clone();
     match id.uuid.kind() {
         Kind::Vm => {
@@ -56,12 +72,7 @@ pub(super) fn browse(worker: &Worker, id: &BackupRef, frames: &Receiver<Vec<u8>>
                 verify_and_read_contents(repository, &name, RunMode::DryRun)
             })?;
             appliance::run(worker, &contents.chains, |guestfish| {
-                answer_queries(
-                    &worker.channel,
-                    &storage,
-                    &mut DiskTree::inspect(guestfish)?,
-                    frames,
-                )
+                answer_queries(worker, id, &storage, &mut DiskTree::inspect(guestfish)?, frames)
             })
         }
         Kind::Container => {
@@ -71,24 +82,26 @@ pub(super) fn browse(worker: &Worker, id: &BackupRef, frames: &Receiver<Vec<u8>>
             })?;
             let index = tempfile::tempfile_in(&worker.state.0).at(worker.state.0.display())?;
             let mut tree = ArchiveTree::index(&worker.channel, id.to_string(), file, index)?;
-            answer_queries(&worker.channel, &storage, &mut tree, frames)
+            answer_queries(worker, id, &storage, &mut tree, frames)
         }
     }
 }
 
 fn answer_queries(
-    channel: &Channel,
+    worker: &Worker,
+    id: &BackupRef,
     storage: &StorageThread,
     tree: &mut dyn FileTree,
     frames: &Receiver<Vec<u8>>,
 ) -> Result<()> {
     while let Some(query) = frames.recv().ok().and_then(|frame| serde_json::from_slice(&frame).ok())
     {
+        check_still_allowed(worker, id)?;
         storage.run(|repository| {
             repository.lock_for_reading();
             Ok(())
         })?;
-        let reply = match answer(channel, tree, query) {
+        let reply = match answer(&worker.channel, tree, query) {
             Ok(reply) => reply,
             Err(why) if matches!(why.kind, VmErrorKind::Failed | VmErrorKind::Cancelled) => {
                 return Err(why);
@@ -99,8 +112,16 @@ fn answer_queries(
             repository.unlock();
             Ok(())
         })?;
-        channel.send(&VmEvent::File(reply));
+        worker.channel.send(&VmEvent::File(reply));
     }
+    Ok(())
+}
+
+/// Reads the allowlist again, because queries can keep a worker alive for any length of time.
+fn check_still_allowed(worker: &Worker, id: &BackupRef) -> Result<()> {
+    let allowlist_path = allowlist_path_of(&worker.state.0);
+    let request = VmRequest::Backup(BackupRequest::Browse(id.clone()));
+    read_policy(&allowlist_path, &request).map_err(|why| VmErrorKind::NotAllowed.error(why))?;
     Ok(())
 }
 
@@ -116,6 +137,9 @@ fn answer(channel: &Channel, tree: &mut dyn FileTree, query: FileQuery) -> Resul
             Ok(FileReply::Listing(FileListing { entries, ..FileListing::default() }))
         }
         (FileQuery::Read(_), FileKind::File | FileKind::Folder) => {
+            if entry.kind == FileKind::Folder {
+                tree.check_archive(&resolved)?;
+            }
             channel.send(&VmEvent::File(FileReply::Begin(entry.size)));
             let mut output = BufWriter::with_capacity(BUFFER_BYTES, channel.open_stream()?);
             if entry.kind == FileKind::Folder {

@@ -1,4 +1,4 @@
-//! Tests of the reader of a container's archive, and of the commands for guestfish.
+//! Tests of the reader of a container's archive, of a VM's fstab, and of the commands for guestfish.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -10,6 +10,7 @@ use peerage_vm::container::tar::{Entry, EntryKind, Extent, TarReader, TarWriter}
 
 use super::FileTree as _;
 use super::archive::ArchiveTree;
+use super::fstab::{MissingMounts, local_mount_points};
 use super::guestfish::command_line;
 use crate::channel::Channel;
 
@@ -83,4 +84,36 @@ fn folder_has_the_data_of_hard_links_that_lead_out_of_it() {
 fn path_stays_one_argument_of_guestfish() {
     let line = command_line("download % -", &[b"/a\"\n!b |%\\"]);
     assert_eq!(line, br#"-download "/a\x22\x0a\x21b \x7c\x25\x5c" -"#);
+}
+
+#[test]
+fn fstab_yields_only_file_systems_on_disks() {
+    let fstab = r"#/dev/vdb1 /old ext4 defaults 0 2
+        UUID=1234 / ext4 defaults 0 1
+        /dev/vg/data /srv//my\040data/ xfs defaults
+        LABEL=photos /media/photos auto nofail
+        /dev/vda2 none swap sw
+        /dev/sr0 /media/cdrom0 auto user,noauto
+        LABEL=cidata /mnt/seed udf,iso9660 ro
+        nas:/export /mnt/nas nfs defaults
+        //nas/share /mnt/share cifs defaults
+        tmpfs /tmp tmpfs defaults
+        proc /proc proc defaults";
+    assert_eq!(local_mount_points(fstab), ["/", "/srv/my data", "/media/photos"].map(path));
+}
+
+#[test]
+fn missing_mount_refuses_paths_below_it_and_archives_above_it() {
+    let missing = MissingMounts(vec![path("/srv/data")]);
+    for below in ["/srv/data", "/srv/data/file"] {
+        assert!(missing.check_path(&path(below)).unwrap_err().message.contains("/srv/data"));
+    }
+    for above in ["/", "/srv"] {
+        missing.check_path(&path(above)).unwrap();
+        assert!(missing.check_archive(&path(above)).unwrap_err().message.contains("/srv/data"));
+    }
+    for other in ["/srv/database", "/@sda1", "/@sda1/srv/data"] {
+        missing.check_path(&path(other)).unwrap();
+        missing.check_archive(&path(other)).unwrap();
+    }
 }

@@ -25,6 +25,7 @@ mod upload;
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt as _;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -56,6 +57,7 @@ pub(super) struct Mirror {
     dir: String,
     /// The guest whose snapshots are listed, or `None` for all.
     vm: Option<VmId>,
+    skips_locking: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -93,6 +95,7 @@ impl Mirror {
             timeout: worker.policy.stall_timeout(),
             dir,
             vm: vm.cloned(),
+            skips_locking: AtomicBool::new(false),
             state: Mutex::default(),
         }))
     }
@@ -225,11 +228,21 @@ impl Mirror {
         result.map_err(|why| self.error(&why))
     }
 
+    /// Makes reads take no lock, so that a reader which stays open blocks nobody. A prune can then fail them.
+    pub(super) fn skip_locking(&self) {
+        self.skips_locking.store(true, Ordering::Relaxed);
+    }
+
     /// Makes [`data_dir`](Self::data_dir) lead to the real files of a backup and of its chain.
     pub(super) fn open_for_reading(&self, vm: &VmId, name: &BackupName) -> Result<()> {
         let Some(snapshot) = self.holders(vm)?.remove(name) else { return Ok(()) };
         // A prune would move the data while it is read.
-        let source = self.mounted(&snapshot, Locking::Shared)?;
+        let locking = if self.skips_locking.load(Ordering::Relaxed) {
+            Locking::None
+        } else {
+            Locking::Shared
+        };
+        let source = self.mounted(&snapshot, locking)?;
         for link in snapshot.chain {
             self.state().sources.insert(link, source.clone());
         }

@@ -68,6 +68,21 @@ pub(super) async fn run_files_command(
         return list(&request, client, console).await;
     }
 
+    // A download that breaks off ends its reader, which takes long to start again. So the target
+    // is checked first. If its name depends on whether the path is a folder, a listing tells that.
+    let output = output.as_deref();
+    let has_fixed_name = output.is_some_and(|output| !output.is_dir());
+    for is_folder in [false, true] {
+        if let Some(target) = target_path(output, &request.path, is_folder)
+            && let Err(error) = check_target(&target, force)
+            && (has_fixed_name
+                || console.with_progress(OPENING, client.call(&request)).await?.is_folder
+                    == is_folder)
+        {
+            return Err(error.into());
+        }
+    }
+
     let request = request.into_download();
     let socket = client.open_duplex(&request).await?;
     let Message::Control(Control::File { size }) =
@@ -75,18 +90,13 @@ pub(super) async fn run_files_command(
     else {
         return Err(cut_off_error().into());
     };
-    let name = request.path.download_name(size.is_none());
-    let target = match output {
-        Some(output) if output.as_os_str() == "-" => {
-            while let Some(chunk) = next_chunk(&socket).await? {
-                console.print_bytes(&chunk[..])?;
-            }
-            return Ok(());
+    let Some(target) = target_path(output, &request.path, size.is_none()) else {
+        while let Some(chunk) = next_chunk(&socket).await? {
+            console.print_bytes(&chunk[..])?;
         }
-        Some(directory) if directory.is_dir() => directory.join(name),
-        Some(file) => file,
-        None => name.into(),
+        return Ok(());
     };
+    // The target may have appeared while the backup was being opened.
     check_target(&target, force)?;
 
     let temp_path = target.with_file_name(format!(".peerage-{}.part", std::process::id()));
@@ -122,6 +132,17 @@ async fn list(request: &ListBackupFiles, client: &Client, console: &mut Console)
         table.add_row([or_unknown(size.as_deref()), or_unknown(modified.as_deref()), &name]);
     }
     console.print_table(&table)
+}
+
+/// Returns the file to write, or `None` for stdout.
+fn target_path(output: Option<&Path>, path: &GuestPath, is_folder: bool) -> Option<PathBuf> {
+    let name = path.download_name(is_folder);
+    match output {
+        Some(output) if output.as_os_str() == "-" => None,
+        Some(directory) if directory.is_dir() => Some(directory.join(name)),
+        Some(file) => Some(file.to_owned()),
+        None => Some(name.into()),
+    }
 }
 
 /// Refuses to replace a file without `--force`, and ever to replace a device or a link.
@@ -161,14 +182,7 @@ async fn save(
 
 /// Returns the next data, or `None` once the download is known to be complete.
 async fn next_chunk(socket: &MessageSocket) -> ApiResult<Option<Bytes>> {
-    match receive(socket).await? {
-        Message::Data(_, data) => {
-            socket.send(Control::Ack { bytes: data.len() as u32 }).await;
-            Ok(Some(data))
-        }
-        Message::Control(Control::Exit { .. }) => Ok(None),
-        Message::Control(_) => Err(cut_off_error()),
-    }
+    socket.receive_chunk().await.map_err(|_| cut_off_error())?
 }
 
 /// Receives a message. An error from the agent becomes `Err`.

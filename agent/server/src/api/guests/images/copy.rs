@@ -9,7 +9,6 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use peerage_access_proto::{Caller, Process};
 use peerage_api::cluster::members::{Member, MemberState};
-use peerage_api::duplex::{Control, Message};
 use peerage_api::guests::images::{
     Checksum, CopyImage, Image, ImageFormat, ImageRef, ImageTask, ListImages, SendImage,
 };
@@ -216,20 +215,12 @@ impl ImageSource for IncomingImage {
         if let Some(chunk) = self.first_chunk.take() {
             return Ok(Some(chunk));
         }
-        loop {
-            match self.socket.receive().await.map_err(|_| connection_lost_error(&self.node))? {
-                Message::Data(_, data) => {
-                    self.socket.send(Control::Ack { bytes: data.len() as u32 }).await;
-                    return Ok(Some(data));
-                }
-                Message::Control(Control::Exit { .. }) => return Ok(None),
-                Message::Control(Control::Error(error)) => {
-                    let message = format!("{} cannot send the image: {}", self.node, error.message);
-                    return Err(ApiError { message, ..error });
-                }
-                Message::Control(_) => {}
-            }
-        }
+        let chunk =
+            self.socket.receive_chunk().await.map_err(|_| connection_lost_error(&self.node))?;
+        chunk.map_err(|error| {
+            let message = format!("{} cannot send the image: {}", self.node, error.message);
+            ApiError { message, ..error }
+        })
     }
 }
 

@@ -32,17 +32,11 @@ impl BackupDownload {
     /// # Errors
     /// The backup cannot be read, or its node is lost.
     pub async fn read(&mut self) -> ApiResult<Option<Bytes>> {
-        let socket = match &mut self.source {
-            Source::ThisNode(data) => return data.next_chunk().await,
-            Source::OtherNode(socket) => socket,
-        };
-        match receive(socket).await? {
-            Message::Data(_, data) => {
-                socket.send(Control::Ack { bytes: data.len() as u32 }).await;
-                Ok(Some(data))
+        match &mut self.source {
+            Source::ThisNode(data) => data.next_chunk().await,
+            Source::OtherNode(socket) => {
+                socket.receive_chunk().await.map_err(|_| connection_lost_error())?
             }
-            Message::Control(Control::Exit { .. }) => Ok(None),
-            Message::Control(_) => Err(connection_lost_error()),
         }
     }
 }
