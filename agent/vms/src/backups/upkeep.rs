@@ -1,5 +1,5 @@
-//! Has a worker keep up each restic storage that a job or the schedule uses: it forgets the backups that a job could
-//! not, and prunes.
+//! Has a worker keep up each restic storage that a job or the schedule uses: it checks the repository,
+//! forgets the backups that a job could not, and prunes.
 //!
 //! A prune locks the whole repository, so the nodes of a storage take turns, one on each day.
 
@@ -15,14 +15,16 @@ use tracing::warn;
 
 use crate::Vms;
 
+/// An agent that has just started first catches up with the jobs.
+const FIRST_DELAY: Duration = Duration::from_secs(30);
 const INTERVAL: Duration = Duration::from_hours(1);
 const DAY_MS: u64 = 86_400_000;
 
 impl Vms {
     /// Never returns.
     pub(super) async fn keep_up_offsite_storages(&self, membership: &Membership) {
+        sleep(FIRST_DELAY).await;
         loop {
-            sleep(INTERVAL).await;
             let jobs = membership.replica.read(BackupJob::all).await.unwrap_or_default();
             // The jobs of a restored cluster are disabled for as long as it may be a trial.
             let enabled = jobs.into_values().filter(|job| job.enabled);
@@ -33,6 +35,7 @@ impl Vms {
             for storage in storages {
                 self.keep_up(membership, storage).await;
             }
+            sleep(INTERVAL).await;
         }
     }
 
@@ -57,7 +60,7 @@ impl Vms {
         if let Err(error) = self.run_unattended(request, settings.context()).await
             && !matches!(error.kind, VmErrorKind::Busy | VmErrorKind::NotAllowed)
         {
-            warn!(storage, %error, "cannot prune the restic repository");
+            warn!(storage, %error, "cannot check or prune the restic repository");
         }
     }
 }

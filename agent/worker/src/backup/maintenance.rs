@@ -20,6 +20,14 @@ pub(super) fn verify_and_prune(
     job: &JobOrder,
     new_backup: &BackupName,
 ) -> Result<()> {
+    if let Some(mirror) = repository.mirror.as_ref().filter(|mirror| mirror.damage().is_some()) {
+        // Someone may have repaired it.
+        mirror.check()?;
+        if let Some(why) = mirror.damage() {
+            fail!(Failed, "{why}");
+        }
+    }
+
     let mut catalog = repository.catalog()?;
     let cluster = &catalog.check(new_backup)?.origin.cluster;
     let mut due = due_for_verification(&catalog, cluster, job);

@@ -36,13 +36,6 @@ impl Repository {
             }
             // From here on, the backup counts only if it can be read back from the repository.
             mirror.evict(&self.vm, &name)?;
-            if let Err(why) = &uploaded
-                && why.kind == VmErrorKind::Failed
-                && self.names()?.contains(&name)
-            {
-                // The server has kept a snapshot that was found wanting.
-                self.store_verdict(&name, Some(why.message.clone()));
-            }
             uploaded?;
         }
         Ok(())

@@ -87,7 +87,8 @@ fn list(worker: &Worker, storage: &str, vm: Option<&str>) -> Result<BackupReport
     };
 
     let started_at = Instant::now();
-    let mut report = BackupReport::default();
+    let problem = mirror.as_ref().and_then(|mirror| mirror.damage());
+    let mut report = BackupReport { problem, ..BackupReport::default() };
     for (position, id) in ids.iter().enumerate() {
         let is_at_limit =
             report.backups.len() >= LISTED_MAX || started_at.elapsed() > LIST_TIME_MAX;

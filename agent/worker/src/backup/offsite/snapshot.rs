@@ -5,6 +5,8 @@ use serde::Deserialize;
 
 /// The start of the tag that has the guest's name.
 const NAME_TAG: &str = "name=";
+/// The start of the tag that has the ID of another snapshot, which is incomplete.
+pub(super) const REJECTION_TAG: &str = "rejects=";
 
 #[derive(Clone)]
 pub(super) struct Snapshot {
@@ -28,10 +30,19 @@ struct Listed {
 }
 
 impl Snapshot {
-    /// Parses the list, and skips the snapshots that are not of a guest.
+    /// Parses the list, and skips the snapshots that are not of a guest, or were rejected.
     pub(super) fn parse_list(json: &[u8]) -> serde_json::Result<Vec<Self>> {
-        let listed: Option<Vec<Listed>> = serde_json::from_slice(json)?;
-        Ok(listed.into_iter().flatten().filter_map(Self::from_listed).collect())
+        let listed = serde_json::from_slice::<Option<Vec<Listed>>>(json)?.unwrap_or_default();
+        let tags = listed.iter().flat_map(|snapshot| &snapshot.tags);
+        let rejected: Vec<String> =
+            tags.filter_map(|tag| Some(tag.strip_prefix(REJECTION_TAG)?.to_owned())).collect();
+
+        let mut snapshots: Vec<Self> = listed.into_iter().filter_map(Self::from_listed).collect();
+        // restic 0.14 reports only the start of a new snapshot's ID.
+        snapshots.retain(|snapshot| {
+            !rejected.iter().any(|id| !id.is_empty() && snapshot.id.starts_with(id))
+        });
+        Ok(snapshots)
     }
 
     fn from_listed(Listed { id, hostname, paths, tags }: Listed) -> Option<Self> {

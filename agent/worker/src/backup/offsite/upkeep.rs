@@ -1,4 +1,4 @@
-//! Deletes from a restic repository and from its mirror.
+//! Checks a restic repository, and deletes from it and from its mirror.
 //!
 //! `forget` and `prune` need the repository for themselves, which they rarely get while other nodes
 //! upload. So a job that finds it locked marks its expired backups, and the upkeep forgets them later.
@@ -15,7 +15,7 @@ use tracing::info;
 use super::Mirror;
 use super::mount::detach_dead_mounts;
 use super::upload::STAGED;
-use crate::error::{AtPath as _, OrLog as _};
+use crate::error::{AtPath as _, OrLog as _, optional};
 
 const DAY: Duration = Duration::from_hours(24);
 /// The mark of a backup that a job could not forget.
@@ -27,6 +27,9 @@ const REFUSAL_LIFETIME: Duration = DAY.saturating_mul(7);
 const REFUSALS: [&str; 4] = ["403", "Access Denied", "permission denied", "failed to remove"];
 /// The mark of the last prune.
 const PRUNED: &str = "pruned";
+/// The marks of the last check that has passed, and of one that has failed.
+const CHECKED: &str = "checked";
+const DAMAGED: &str = "damaged";
 /// How long a directory without a snapshot stays in the mirror, if it is staged and if it is not.
 const STAGED_LIFETIME: Duration = DAY.saturating_mul(3);
 const UNLISTED_LIFETIME: Duration = Duration::from_hours(1);
@@ -87,8 +90,36 @@ impl Mirror {
         }
     }
 
-    /// Forgets the expired backups, and cleans the mirror. With `prunes`, also frees the space of all
-    /// forgotten snapshots, at most once a day.
+    /// Returns the damage that the last check has found. A list of snapshots does not show that data is
+    /// missing, and restic would not upload that data again.
+    pub(crate) fn damage(&self) -> Option<String> {
+        let storage = &self.storage;
+        Path::new(&self.dir).join(DAMAGED).exists().then(|| format!(
+            "`restic check` has found damage in the storage {storage}: see `peerage guide offsite-backups`"
+        ))
+    }
+
+    /// Checks that the repository has all files that its snapshots need, without reading their data.
+    pub(crate) fn check(&self) -> Result<()> {
+        // Only the check with a lock is sure, since a prune moves data. But it makes all other nodes wait.
+        let result = self.unlocking(|| {
+            let unlocked = self.restic.run(&["--no-lock", "check", "--with-cache"], PRUNE_TIMEOUT);
+            match unlocked.or_else(|_| self.restic.run(&["check", "--with-cache"], PRUNE_TIMEOUT)) {
+                Err(ResticError::Failed(why)) if why.contains("repository contains errors") => {
+                    Ok(DAMAGED)
+                }
+                result => result.map(|_| CHECKED),
+            }
+        })?;
+
+        for mark in [CHECKED, DAMAGED].into_iter().filter(|mark| *mark != result) {
+            optional(fs::remove_file(Path::new(&self.dir).join(mark)).at(&self.dir))?;
+        }
+        touch(&format!("{}/{result}", self.dir))
+    }
+
+    /// Forgets the expired backups, cleans the mirror, and checks the repository once a day. With `prunes`,
+    /// also frees the space of all forgotten snapshots, at most once a day.
     pub(crate) fn keep_up(&self, prunes: bool) -> Result<()> {
         detach_dead_mounts();
         for entry in fs::read_dir(self.root().path()).into_iter().flatten().flatten() {
@@ -97,8 +128,16 @@ impl Mirror {
             }
         }
 
+        if !is_younger(&Path::new(&self.dir).join(CHECKED), DAY) {
+            self.check()?;
+        }
+
         let mark = format!("{}/{PRUNED}", self.dir);
-        if prunes && !is_younger(mark.as_ref(), DAY) && self.check_can_delete().is_ok() {
+        if prunes
+            && self.damage().is_none()
+            && !is_younger(mark.as_ref(), DAY)
+            && self.check_can_delete().is_ok()
+        {
             info!(storage = self.storage, "pruning the restic repository");
             self.unlocking(|| self.restic.run(&["prune", "--quiet"], PRUNE_TIMEOUT))?;
             touch(&mark)?;

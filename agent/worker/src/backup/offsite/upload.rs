@@ -15,7 +15,7 @@ use serde::Deserialize;
 use tracing::info;
 
 use super::mount::{Process, read_start};
-use super::snapshot::name_tag;
+use super::snapshot::{REJECTION_TAG, name_tag};
 use super::{Mirror, TAG, is_backup_file};
 use crate::channel::Channel;
 use crate::error::{AtPath as _, OrLog as _};
@@ -119,8 +119,8 @@ impl Mirror {
             && summary.total_bytes_processed == contents.bytes
             && (!has_placeholders || summary.files_unmodified == contents.base_files);
         if !is_whole {
-            let id = summary.snapshot_id.unwrap_or_default();
-            self.restic.run(&["forget", &id], self.timeout).or_log("cannot forget the snapshot");
+            self.reject(vm, &summary.snapshot_id.unwrap_or_default())
+                .or_log("cannot reject the snapshot");
             fail!(
                 Failed,
                 "restic has not stored all files of the backup {tip}: run `restic check` on the \
@@ -128,6 +128,15 @@ impl Mirror {
             );
         }
         Ok(())
+    }
+
+    /// Hides an incomplete snapshot from all nodes. The server may refuse to delete it, but not to store
+    /// another snapshot that names it.
+    fn reject(&self, vm: &VmId, id: &str) -> std::result::Result<(), ResticError> {
+        let tags = format!("{TAG},{REJECTION_TAG}{id}");
+        let arguments = ["backup", "--stdin", "--host", vm.as_str(), "--tag", &tags];
+        self.restic.run_with_input(&arguments, id.as_bytes(), self.timeout)?;
+        self.restic.run(&["forget", id], self.timeout).map(drop)
     }
 
     /// Runs restic, and returns its summary if it has made a snapshot, even an incomplete one.

@@ -9,8 +9,11 @@ use crate::system::hosts::vms::backup_site::{
 };
 use crate::system::hosts::vms::site::{prints, refuses, run, wait_for};
 
+/// The directory with a host's mirror of the repository.
+const MIRROR: &str = "/var/lib/peerage-vms/restic-*";
+
 /// Installs restic on all hosts, and starts a server on the last. Returns the address of that host.
-fn serve(site: &Site, restic: &str, server: &str, port: u16) -> String {
+pub(super) fn serve(site: &Site, restic: &str, server: &str, port: u16) -> String {
     let tools = std::env::var("PEERAGE_OFFSITE_TOOLS").expect("`tests/run --long` sets it");
     let host = &site[site.len() - 1];
     for program in [restic, "rclone", "minio"] {
@@ -24,7 +27,7 @@ fn serve(site: &Site, restic: &str, server: &str, port: u16) -> String {
     format!("10.77.0.{}", site.len())
 }
 
-fn add_offsite(site: &Site, fields: &str) {
+pub(super) fn add_offsite(site: &Site, fields: &str) {
     run(&site[0], &format!("peerage storage add offsite type=restic {fields}"));
     let applied = format!("applied on {0} of {0}", site.len());
     wait_for(&site[0], "peerage settings status storage/offsite", &applied);
@@ -151,6 +154,63 @@ fn copies_go_to_an_append_only_server_from_the_node_that_stores_the_backup() {
 }
 
 #[test]
+fn incomplete_snapshot_is_hidden_from_all_nodes_of_an_append_only_server() {
+    let Some(site) = backup_site(2) else { return };
+    let host = &site[0];
+    let server = "rclone serve restic --addr :8000 --append-only /srv/repository";
+    let address = serve(&site, "restic-debian", server, 8000);
+    add_offsite(&site, &format!("repository=rest:http://{address}:8000/"));
+    let back_up = "peerage guest backup a --storage offsite";
+    run(host, &format!("peerage guest create pve-1/a {TWO_DISKS}; {back_up}"));
+
+    // restic then stores the zeros of the placeholder in place of the base.
+    run(host, &format!("touch {MIRROR}/guests/*/*/disk0.qcow2"));
+    refuses(host, back_up, "has not stored all files");
+    assert_eq!([count(host, "offsite"), count(&site[1], "offsite")], [1, 1]);
+
+    run(host, &format!("{back_up}; peerage guest backup verify offsite/a"));
+}
+
+#[test]
+fn upkeep_frees_space_and_finds_missing_data() {
+    let Some(site) = backup_site(1) else { return };
+    let host = &site[0];
+    let address = serve(
+        &site,
+        "restic",
+        "rclone serve restic --addr :8000 --cache-objects=false /srv/repository",
+        8000,
+    );
+    add_offsite(&site, &format!("repository=rest:http://{address}:8000/"));
+    run(host, "peerage guest create pve-1/a --disk nas1:32M --memory 64M --net none
+        peerage guest backup-job add nightly --storage offsite --schedule 2-29 --retention keep-last=1
+        peerage recovery-kit /root/kit.toml");
+    for size in [33, 34] {
+        run(
+            host,
+            &format!(
+                "peerage guest set a --grow-disk disk0={size}M; head -c 32M /dev/urandom >/srv/data"
+            ),
+        );
+        disk_io(host, "a", 0, "write -s /srv/data 0 32M");
+        run_job(host);
+    }
+    let next_day = format!("rm -f {MIRROR}/checked {MIRROR}/pruned; systemctl restart peerage");
+    let state = "peerage guest backup status | awk 'NR == 2 { print $2 }'";
+
+    run(host, &next_day);
+    wait_for(host, "du -sm /srv/repository | awk '$1 < 40 { print \"freed\" }'", "freed");
+    wait_for(host, &format!("ls {MIRROR}"), "pruned");
+    wait_for(host, state, "ok");
+
+    let pack = run(host, "ls -S /srv/repository/data/*/* | head -1");
+    run(host, &format!("mv {pack} /srv/pack; {next_day}"));
+    wait_for(host, "peerage guest backup status", "has found damage");
+    run(host, &format!("mv /srv/pack {pack}; peerage guest backup-job run nightly"));
+    wait_for(host, state, "ok");
+}
+
+#[test]
 fn sftp_needs_the_keys_of_both_sides() {
     let Some(site) = backup_site(1) else { return };
     let host = &site[0];
@@ -183,7 +243,7 @@ fn sftp_needs_the_keys_of_both_sides() {
 
 #[test]
 fn cluster_is_rebuilt_from_s3() {
-    let Some(kit) = HostKit::with_engines() else { return };
+    let Some(kit) = HostKit::with_lxd() else { return };
     rebuild(&kit, |site| {
         let server = "-E MINIO_ROOT_USER=ada -E MINIO_ROOT_PASSWORD=secret-key -E MINIO_UPDATE=off \
             minio server /srv/repository";
