@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use peerage_access_proto::Privilege;
 use peerage_api::ApiError;
-use peerage_backups::jobs::{BackupFailure, BackupRecord};
+use peerage_backups::jobs::BackupRecord;
 use peerage_guest::vm::{
     BackupRequest, RestoreOptions, VmBackup, VmContext, VmId, VmOutcome, VmRequest,
 };
@@ -70,13 +70,17 @@ impl Vms {
             match &result {
                 Ok(false) => {}
                 Ok(true) => {
-                    vms.update_backup_record(&vm, move |it| it.booted_ms = Some(at_ms)).await
+                    vms.update_backup_record(&vm, move |record| {
+                        record.booted_ms = Some(at_ms);
+                        record.boot_failure = None;
+                    })
+                    .await;
                 }
                 Err(_) if job.is_cancelled() => {}
                 Err(why) => {
                     let message = shorten(&format!("the boot test has failed: {}", why.message));
-                    let failure = Some(BackupFailure { at_ms, message });
-                    vms.update_backup_record(&vm, |record| record.failure = failure).await;
+                    vms.update_backup_record(&vm, |record| record.boot_failure = Some(message))
+                        .await;
                 }
             }
             let summary = match result? {

@@ -5,12 +5,16 @@
 use peerage_api::access::pools::pool_labels;
 use peerage_api::guests::backups::JobFilter;
 use peerage_api::target::{Key, PoolReading, Subject};
-use peerage_backups::jobs::{BackupJob, BackupRecord};
+use peerage_backups::jobs::{BackupJob, BackupRecord, guest_rename_edits};
 use peerage_cluster::roster::Roster;
 use peerage_crdt::Replica;
 use peerage_guest::vm::VmId;
 use peerage_inventory::Guest;
 use peerage_node::membership::Membership;
+use tracing::warn;
+
+use crate::Vms;
+use crate::identity::commit_edits;
 
 /// Identifies the runs of one job for one VM.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -128,5 +132,18 @@ impl Subject for LocalVm<'_> {
         let access = self.membership.replica.views().borrow().access.clone();
         let pools = access.pools_of(self.membership.me, self.guest.engine, &self.guest.id);
         pool_labels(&access, &pools, reading)
+    }
+}
+
+impl Vms {
+    /// Keeps a renamed guest in the jobs that select it by name.
+    pub(crate) async fn follow_rename(&self, old: String, new: String) {
+        let Some(membership) = self.0.node.membership() else { return };
+        let written =
+            commit_edits(&membership, move |replica, _| guest_rename_edits(replica, &old, &new));
+        // The scheduler then warns that the guest has dropped out.
+        if let Err(error) = written.await {
+            warn!(%error, "cannot keep a renamed guest in its backup jobs");
+        }
     }
 }

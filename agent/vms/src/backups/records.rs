@@ -125,7 +125,6 @@ impl Vms {
             node: holder,
             seen_ms: Some(self.0.node.now().wall_ms),
             verified_ms: last.verified_ms,
-            booted_ms: None,
         })
     }
 }
@@ -150,7 +149,11 @@ pub(super) fn check_in_listing(
         return None;
     }
 
-    let mut finding = Finding::in_listing(&id, &report.backups);
+    let mut finding = match &report.problem {
+        // The whole storage is damaged.
+        Some(why) => Finding::Lost { damage: Some(why.clone()), replacement: None },
+        None => Finding::in_listing(&id, &report.backups),
+    };
     if let Finding::Lost { damage: Some(damage), .. } = &mut finding {
         *damage = shorten(damage);
     }

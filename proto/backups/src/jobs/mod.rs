@@ -13,6 +13,6 @@ mod tests;
 
 pub use job::{BackupJob, JOBS_MAX};
 pub use record::{BackupFailure, BackupRecord, GoodBackup, JobRun, LostBackup};
-pub use retarget::{FILTER_BYTES_MAX, retarget_edits};
+pub use retarget::{FILTER_BYTES_MAX, guest_rename_edits, retarget_edits};
 pub use retention::{ParseRetentionError, Retention};
 pub use schedule::{ParseScheduleError, Schedule};

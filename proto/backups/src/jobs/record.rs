@@ -5,13 +5,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_crdt::{Edit, Path, Replica};
+use peerage_crdt::{Document, Edit, Path, Replica};
 use peerage_settings::system_record;
 use peerage_types::id::NodeId;
 use serde::{Deserialize, Serialize};
 
 const ROOT: &str = "@vm-backup/vm/";
 const FIELD: &str = "record";
+/// A newer value of `last`, in which only the times of the checks differ. Any node that has a copy writes
+/// it, so it is a field of its own: a concurrent write of the whole record could undo a result.
+const SIGHTINGS: &str = "seen";
 
 /// The state of a VM's backups.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +32,9 @@ pub struct BackupRecord {
     /// When any of its backups last passed a boot test, in milliseconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub booted_ms: Option<u64>,
+    /// Why the last boot test has failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub boot_failure: Option<String>,
     /// The IDs of the storages with the VM's disks, once its node has observed them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk_storages: Option<BTreeSet<String>>,
@@ -49,9 +55,6 @@ pub struct GoodBackup {
     /// When its checksums were last compared, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verified_ms: Option<u64>,
-    /// When it passed a boot test, in milliseconds since 1970.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub booted_ms: Option<u64>,
 }
 
 /// A backup that was the newest good one on its storage, until a node found it gone or damaged.
@@ -96,14 +99,28 @@ impl BackupRecord {
     /// Reads the record of the VM with this UUID. A missing or malformed record reads as empty.
     pub fn of(replica: &Replica, uuid: &str) -> Self {
         let Some(path) = record_path(uuid) else { return Self::default() };
-        let Some(document) = replica.document(&path) else { return Self::default() };
-        system_record::read(document, FIELD).unwrap_or_default()
+        replica.document(&path).and_then(Self::read).unwrap_or_default()
+    }
+
+    fn read(document: &Document) -> Option<Self> {
+        let mut record: Self = system_record::read(document, FIELD)?;
+        record.apply_sightings(&system_record::read(document, SIGHTINGS).unwrap_or_default());
+        Some(record)
+    }
+
+    fn apply_sightings(&mut self, sightings: &BTreeMap<String, GoodBackup>) {
+        for (storage, copy) in &mut self.last {
+            if let Some(seen) = sightings.get(storage).filter(|seen| seen.name == copy.name) {
+                copy.seen_ms = seen.seen_ms;
+                copy.verified_ms = copy.verified_ms.max(seen.verified_ms);
+            }
+        }
     }
 
     /// Reads all records, each with the UUID of its VM.
     pub fn all(replica: &Replica) -> impl Iterator<Item = (&str, Self)> {
         replica.documents(ROOT).filter_map(|(path, document)| {
-            Some((path.as_str().strip_prefix(ROOT)?, system_record::read(document, FIELD)?))
+            Some((path.as_str().strip_prefix(ROOT)?, Self::read(document)?))
         })
     }
 
@@ -113,18 +130,11 @@ impl BackupRecord {
         self.last.iter().chain(self.lost.iter().map(|lost| (&lost.storage, &lost.backup)))
     }
 
-    /// Sets or clears the last good backup on a storage, and keeps the time of the last boot test.
+    /// Sets or clears the last good backup on a storage.
     pub fn set_last_good_backup(&mut self, storage: String, last: Option<GoodBackup>) {
-        let previous = self.last.remove(&storage);
-        if let Some(previous) = &previous {
-            self.booted_ms = self.booted_ms.max(previous.booted_ms);
-        }
-        let Some(mut backup) = last else { return };
+        self.last.remove(&storage);
+        let Some(backup) = last else { return };
 
-        if let Some(previous) = previous.filter(|previous| previous.name == backup.name) {
-            backup.booted_ms = backup.booted_ms.max(previous.booted_ms);
-        }
-        self.booted_ms = self.booted_ms.max(backup.booted_ms);
         self.lost.take_if(|lost| {
             let is_replaced = lost.storage == storage && backup.time_ms >= lost.backup.time_ms;
             is_replaced || backup.time_ms >= lost.at_ms
@@ -139,7 +149,7 @@ impl BackupRecord {
         uuid: &str,
         change: impl FnOnce(&mut Self),
     ) -> Option<(Path, Edit)> {
-        let before = Self::of(replica, uuid);
+        let mut before = Self::of(replica, uuid);
         let mut after = before.clone();
         change(&mut after);
         if after == before {
@@ -148,13 +158,73 @@ impl BackupRecord {
 
         let path = record_path(uuid)?;
         if after == Self::default() {
-            Some(system_record::remove(path))
-        } else {
-            Some(system_record::set(path, FIELD, &after))
+            return Some(system_record::remove(path));
         }
+        before.apply_sightings(&after.last);
+        if after == before {
+            return Some(system_record::set(path, SIGHTINGS, &after.last));
+        }
+
+        let (path, mut edit) = system_record::set(path, FIELD, &after);
+        if replica.document(&path).is_some_and(|document| document.value(SIGHTINGS).is_some()) {
+            edit.unset.extend([system_record::field(SIGHTINGS)]);
+        }
+        Some((path, edit))
     }
 }
 
 fn record_path(uuid: &str) -> Option<Path> {
     format!("{ROOT}{uuid}").parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use peerage_crdt::{Actor, Limits};
+    use peerage_types::id::DataCenterId;
+    use peerage_types::identity::Keypair;
+    use peerage_types::time::Now;
+
+    use super::*;
+
+    /// Changes the record, and returns the fields that this writes.
+    fn update(replica: &mut Replica, change: impl FnOnce(&mut BackupRecord)) -> Vec<String> {
+        let (path, edit) = BackupRecord::update(replica, "vm", change).unwrap();
+        let fields = edit.set.keys().map(ToString::to_string).collect();
+        let now = Now { mono: Duration::ZERO, wall_ms: 1 };
+        let (_, outputs) = replica.write(&path, edit, Actor::agent(), 1, now).unwrap();
+        replica.committed(&outputs.commit);
+        fields
+    }
+
+    #[test]
+    fn sighting_does_not_write_the_results() {
+        let replica = &mut Replica::new(
+            DataCenterId([1; 16]),
+            Keypair::from_seed([1; 32]),
+            Limits::default(),
+        );
+        let backup = GoodBackup {
+            name: "a".to_owned(),
+            time_ms: 1,
+            node: NodeId([1; 32]),
+            seen_ms: None,
+            verified_ms: None,
+        };
+
+        // The last one also has a result, and a clock that was set back.
+        for (seen_ms, booted_ms, field) in
+            [(1, None, FIELD), (9, None, SIGHTINGS), (2, Some(2), FIELD)]
+        {
+            let seen = GoodBackup { seen_ms: Some(seen_ms), ..backup.clone() };
+            let expected = BackupRecord {
+                last: [("nas".to_owned(), seen)].into(),
+                booted_ms,
+                ..BackupRecord::default()
+            };
+            assert_eq!(update(replica, |record| *record = expected.clone()), [field]);
+            assert_eq!(BackupRecord::of(replica, "vm"), expected);
+        }
+    }
 }

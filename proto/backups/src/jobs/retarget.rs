@@ -1,4 +1,4 @@
-//! Makes the filters of backup jobs follow a node to a new name or a new ID.
+//! Makes the filters of backup jobs follow a node to a new name or a new ID, and a guest to a new name.
 
 use peerage_crdt::{Edit, Path, Replica};
 
@@ -32,26 +32,54 @@ pub fn retarget_job(mut job: BackupJob, old: &str, new: &str) -> BackupJob {
     }
 }
 
-/// Leaves the filter unchanged if it would get too long, because it would then select nothing.
+/// Returns the edits after which the jobs that select a guest by the name `old` also select it by `new`.
+/// The old name stays, because a successor of the guest often takes it.
+pub fn guest_rename_edits(replica: &Replica, old: &str, new: &str) -> Vec<(Path, Edit)> {
+    let mut edits = Vec::new();
+    for (id, job) in BackupJob::all(replica) {
+        let target = add_guest_name(&job.target, old, new);
+        if target != job.target {
+            edits.push(BackupJob { target, ..job }.edit(&id));
+        }
+    }
+    edits
+}
+
+fn add_guest_name(filter: &str, old: &str, new: &str) -> String {
+    edit_values(filter, "name", |names| {
+        let has_old = names.iter().any(|name| name.eq_ignore_ascii_case(old));
+        if has_old && !names.iter().any(|name| name.eq_ignore_ascii_case(new)) {
+            names.push(new);
+        }
+    })
+}
+
 fn retarget_filter(filter: &str, old: &str, new: &str) -> String {
-    let mut is_changed = false;
-    let mut terms = Vec::new();
-    for term in filter.split_whitespace() {
-        let node_term = term.split_once(':').filter(|(key, _)| key.eq_ignore_ascii_case("node"));
-        let Some((key, values)) = node_term else {
-            terms.push(term.to_owned());
-            continue;
-        };
-        let mut values: Vec<&str> = values.split(',').collect();
-        for value in &mut values {
-            if value.eq_ignore_ascii_case(old) && !value.eq_ignore_ascii_case(new) {
-                *value = new;
-                is_changed = true;
+    edit_values(filter, "node", |nodes| {
+        for node in nodes {
+            if node.eq_ignore_ascii_case(old) && !node.eq_ignore_ascii_case(new) {
+                *node = new;
             }
         }
-        terms.push(format!("{key}:{}", values.join(",")));
+    })
+}
+
+/// Edits the values of each term with this key. Leaves the filter unchanged if it would get too long,
+/// because it would then select nothing.
+fn edit_values<'a>(filter: &'a str, key: &str, edit: impl Fn(&mut Vec<&'a str>)) -> String {
+    let mut terms = Vec::new();
+    for term in filter.split_whitespace() {
+        match term.split_once(':') {
+            Some((found, values)) if found.eq_ignore_ascii_case(key) => {
+                let mut values = values.split(',').collect();
+                edit(&mut values);
+                terms.push(format!("{found}:{}", values.join(",")));
+            }
+            _ => terms.push(term.to_owned()),
+        }
     }
 
+    let is_changed = !filter.split_whitespace().eq(&terms);
     let changed = terms.join(" ");
     if is_changed && changed.len() <= FILTER_BYTES_MAX { changed } else { filter.to_owned() }
 }
@@ -59,6 +87,17 @@ fn retarget_filter(filter: &str, old: &str, new: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn renamed_guest_stays_selected() {
+        for (filter, expected) in [
+            ("name:db,Web tag:web", "name:db,Web,app tag:web"),
+            ("name:web,app", "name:web,app"),
+            ("name:web2  node:web", "name:web2  node:web"),
+        ] {
+            assert_eq!(add_guest_name(filter, "web", "app"), expected);
+        }
+    }
 
     #[test]
     fn only_whole_values_of_node_terms_are_replaced() {

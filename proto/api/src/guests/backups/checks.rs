@@ -132,7 +132,6 @@ impl CheckedBackup {
                     node: copy.node,
                     seen_ms: Some(*at_ms),
                     verified_ms: backup.verified_ms,
-                    booted_ms: None,
                 });
                 // A newer replacement withdraws the loss at once, as when a job has just pruned.
                 let storage = id.storage.clone();
@@ -184,10 +183,9 @@ mod tests {
     #[test]
     fn loss_lasts_until_the_files_return() {
         let mut record = record();
-        record.last.get_mut("nas").unwrap().booted_ms = Some(7);
         apply(&mut record, 2 * HOUR_MS, replaced_by(1));
         assert!(record.lost.is_some());
-        assert_eq!((record.last["nas"].time_ms, record.booted_ms), (1, Some(7)));
+        assert_eq!(record.last["nas"].time_ms, 1);
 
         apply(&mut record, 3 * HOUR_MS, Finding::Intact { verified_ms: None });
         assert_eq!((&record.lost, record.last["nas"].name.as_str()), (&None, NAME));

@@ -194,6 +194,9 @@ pub fn assess<'j>(
             BackupState::Scheduled
         };
         states.push((state, run.problem));
+        if job.boot_days > 0 && record.boot_failure.is_some() {
+            states.push((BackupState::Failed, record.boot_failure.clone()));
+        }
     }
 
     let has_job = !states.is_empty();
@@ -298,7 +301,7 @@ mod tests {
             nodes: Vec::new(),
             copy_to: None,
             copy_location: String::new(),
-            boot_days: 0,
+            boot_days: 7,
             verify_days: 0,
             freeze: true,
             enabled,
@@ -332,6 +335,13 @@ mod tests {
         let record = serde_json::from_value(record).unwrap();
         assert_eq!([1, 30].map(|hour| state(true, &record, hour)), [Missing, Missing]);
         assert_eq!([23, 24].map(|hour| state(false, &record, hour)), [Missing, Uncovered]);
+    }
+
+    #[test]
+    fn failed_boot_test_is_reported_for_as_long_as_a_job_tests() {
+        let record =
+            BackupRecord { boot_failure: Some("hangs".to_owned()), ..BackupRecord::default() };
+        assert_eq!([true, false].map(|enabled| state(enabled, &record, 100)), [Failed, Uncovered]);
     }
 
     #[test]

@@ -1,9 +1,14 @@
 //! Whether a copy of a backup protects its VM: whether it would outlast the loss of the VM's disks.
 
+use std::path::Path;
+
 use peerage_backups::jobs::{BackupRecord, GoodBackup};
 use peerage_guest::vm::{StorageBackend, StorageUse, VmStorage};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+/// How long a copy counts after its files were last seen. They are checked every hour.
+const SIGHTING_LIFETIME_MS: u64 = 3 * 3_600_000;
 
 /// Whether a copy protects its VM, or why not.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -20,6 +25,8 @@ pub enum Protection {
     KitNotSaved,
     /// Its storage or its node is no longer part of the cluster.
     Unreachable,
+    /// No node has seen its files for three hours.
+    NotSeen,
     /// It is not known where the VM's disks are.
     #[default]
     #[serde(other)]
@@ -35,6 +42,8 @@ pub struct CopyPlace<'a> {
     pub is_on_member: bool,
     /// Whether a saved recovery kit opens the storage.
     pub is_in_kit: bool,
+    /// The storages of the VM's disks.
+    pub disk_storages: &'a [&'a VmStorage],
 }
 
 impl Protection {
@@ -44,8 +53,22 @@ impl Protection {
         place: CopyPlace<'_>,
         record: &BackupRecord,
         vm_node: &str,
+        now_ms: u64,
     ) -> Self {
-        let CopyPlace { storage, is_on_member, is_in_kit } = place;
+        let unseen_ms = now_ms.saturating_sub(copy.seen_ms.unwrap_or(copy.time_ms));
+        match Self::of_place(copy, place, record, vm_node) {
+            Self::Protected if unseen_ms > SIGHTING_LIFETIME_MS => Self::NotSeen,
+            protection => protection,
+        }
+    }
+
+    fn of_place(
+        copy: &GoodBackup,
+        place: CopyPlace<'_>,
+        record: &BackupRecord,
+        vm_node: &str,
+    ) -> Self {
+        let CopyPlace { storage, is_on_member, is_in_kit, disk_storages } = place;
         if storage.type_name == "restic" {
             return if is_in_kit { Self::Protected } else { Self::KitNotSaved };
         }
@@ -53,16 +76,21 @@ impl Protection {
             return if is_on_member { Self::Protected } else { Self::Unreachable };
         }
 
-        let is_mount_point = matches!(
-            &storage.backend,
-            StorageBackend::Directory { mount_point: Some(path), .. } if path != "/"
-        );
+        let mount_point = match &storage.backend {
+            StorageBackend::Directory { mount_point, .. } => {
+                mount_point.as_deref().filter(|path| *path != "/")
+            }
+            _ => None,
+        };
+        let has_disks = disk_storages.iter().any(|other| {
+            other.id == storage.id || mount_point.is_some_and(|mounted| is_below(other, mounted))
+        });
         let may_hold_disks = [StorageUse::Disks, StorageUse::Containers]
             .into_iter()
             .any(|purpose| storage.check_use(purpose).is_ok());
         match &record.disk_storages {
-            Some(storages) if storages.contains(&storage.id) => Self::SameStorage,
-            _ if !storage.is_shared && !is_mount_point => Self::SameHost,
+            _ if has_disks => Self::SameStorage,
+            _ if !storage.is_shared && mount_point.is_none() => Self::SameHost,
             None if may_hold_disks => Self::Unknown,
             _ => Self::Protected,
         }
@@ -86,6 +114,9 @@ impl Protection {
             Self::Unreachable => {
                 "the storage or the node of the backup was removed: make a new backup"
             }
+            Self::NotSeen => {
+                "no node has seen the backup's files for three hours: check its storage with `peerage guest backup list`"
+            }
             Self::Unknown => {
                 "the guest's node has not reported whether its disks are on the backup's storage"
             }
@@ -93,12 +124,17 @@ impl Protection {
     }
 }
 
+/// Returns whether a storage is a directory on the file system at `mount_point`.
+fn is_below(storage: &VmStorage, mount_point: &str) -> bool {
+    matches!(&storage.backend, StorageBackend::Directory { path, .. } if Path::new(path).starts_with(mount_point))
+}
+
 #[cfg(test)]
 mod tests {
     use peerage_types::id::NodeId;
     use serde_json::{from_value, json};
 
-    use super::Protection::{KitNotSaved, Protected, SameHost, SameStorage, Unknown};
+    use super::Protection::{KitNotSaved, NotSeen, Protected, SameHost, SameStorage, Unknown};
     use super::*;
 
     #[test]
@@ -107,11 +143,13 @@ mod tests {
         let copy = from_value(json!({"name": "a", "time_ms": 1, "node": holder})).unwrap();
         let own_node = holder.to_string();
         let own_node = own_node.as_str();
-        let mounted = json!({"type": "dir", "is_mountpoint": "yes"});
+        let mounted =
+            json!({"type": "dir", "path": "/mnt/data/backups", "is_mountpoint": "/mnt/data"});
         for (fields, disks, vm_node, expected) in [
             (json!({"type": "dir"}), Some("other"), own_node, SameHost),
             (json!({"type": "dir"}), Some("vault"), "another node", Protected),
             (mounted.clone(), Some("other"), own_node, Protected),
+            (mounted.clone(), Some("data"), own_node, SameStorage),
             (mounted, Some("vault"), own_node, SameStorage),
             (json!({"type": "nfs"}), Some("vault"), "another node", SameStorage),
             (json!({"type": "nfs", "content": ["backup"]}), None, own_node, Protected),
@@ -119,10 +157,22 @@ mod tests {
             (json!({"type": "restic"}), Some("other"), own_node, KitNotSaved),
         ] {
             let storage = VmStorage::from_fields("vault", &fields);
-            let place = CopyPlace { storage: &storage, is_on_member: true, is_in_kit: false };
+            let of_disks = disks.map(|id| {
+                VmStorage::from_fields(id, &json!({"type": "dir", "path": format!("/mnt/{id}")}))
+            });
+            let disk_storages = &Vec::from_iter(&of_disks);
+            let place = CopyPlace {
+                storage: &storage,
+                is_on_member: true,
+                is_in_kit: false,
+                disk_storages,
+            };
             let disk_storages = disks.map(|id| [id.to_owned()].into());
             let record = BackupRecord { disk_storages, ..BackupRecord::default() };
-            assert_eq!(Protection::of(&copy, place, &record, vm_node), expected, "{fields}");
+            assert_eq!(Protection::of(&copy, place, &record, vm_node, 1), expected, "{fields}");
+
+            let later = Protection::of(&copy, place, &record, vm_node, SIGHTING_LIFETIME_MS + 2);
+            assert_eq!(later, if expected == Protected { NotSeen } else { expected });
         }
     }
 }

@@ -16,6 +16,7 @@ use peerage_api::guests::backups::{
 use peerage_api::target::Target;
 use peerage_backups::jobs::{BackupJob, BackupRecord, GoodBackup};
 use peerage_backups::kit::SavedKit;
+use peerage_guest::vm::VmStorage;
 use peerage_host::clock::rfc3339;
 use peerage_types::time::is_in_future;
 use peerage_vms::VmSettings;
@@ -182,7 +183,6 @@ impl CoverageContext<'_> {
             let is_plausible = !is_in_future(copy.time_ms, self.now_ms);
             (*protection == Protection::Protected, is_plausible, copy.time_ms)
         });
-        let boot_tests = record.last.values().map(|copy| copy.booted_ms);
         Some(VmCoverage {
             uuid: guest.key.parse().ok()?,
             node: guest.node,
@@ -192,7 +192,7 @@ impl CoverageContext<'_> {
             state,
             problem,
             last: best.map(|(storage, copy, protection)| self.describe(storage, copy, protection)),
-            booted_ms: boot_tests.fold(record.booted_ms, Option::max),
+            booted_ms: record.booted_ms,
         })
     }
 
@@ -206,12 +206,16 @@ impl CoverageContext<'_> {
         let Ok(storage) = self.settings.defined_storage(storage_id) else {
             return Protection::Unreachable;
         };
+        let disk_storages = record.disk_storages.iter().flatten();
+        let disk_storages: Vec<&VmStorage> =
+            disk_storages.filter_map(|id| self.settings.defined_storage(id).ok()).collect();
         let place = CopyPlace {
+            disk_storages: &disk_storages,
             storage,
             is_on_member: self.visibility.policy.roster.is_current(&copy.node),
             is_in_kit: self.kit_storages.contains(storage_id),
         };
-        Protection::of(copy, place, record, &guest.node_id)
+        Protection::of(copy, place, record, &guest.node_id, self.now_ms)
     }
 
     /// Converts a copy for the API. A hidden storage also hides its node.

@@ -20,6 +20,11 @@ fn run_reports_a_truncated_file_or_a_lost_base_once() {
         let count = run(host, runs).parse::<u32>().unwrap() + 1;
         run(host, "peerage guest backup-job run job");
         wait_for(host, runs, &count.to_string());
+        wait_for(
+            host,
+            "peerage task list --status running --json | grep -c guest.backup || true",
+            "0",
+        );
         wait_for(host, STATE, state);
     };
     run_job("uncovered");

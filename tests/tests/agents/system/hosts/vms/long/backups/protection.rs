@@ -30,6 +30,21 @@ fn status_follows_the_files_and_the_disks() {
 }
 
 #[test]
+fn renamed_guest_stays_in_the_job_that_names_it() {
+    let Some(site) = backup_site(1) else { return };
+    let host = &site[0];
+    run(
+        host,
+        &format!(
+            "peerage guest create pve-1/web {TWO_DISKS}
+        peerage guest backup-job add nightly --storage san --target name:web --schedule 2-29
+        peerage guest set web --name shop; peerage guest backup-job run nightly"
+        ),
+    );
+    wait_for(host, STATE, "ok");
+}
+
+#[test]
 fn backup_of_the_cluster_refuses_the_name_of_a_guest() {
     let Some(site) = backup_site(1) else { return };
     let host = &site[0];
