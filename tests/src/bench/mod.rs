@@ -3,5 +3,6 @@
 pub mod arguments;
 pub mod comparison;
 pub mod page;
+pub mod qemu_tls;
 pub mod stats;
 pub mod table;

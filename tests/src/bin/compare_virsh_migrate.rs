@@ -8,12 +8,12 @@ use std::time::Instant;
 
 use clap::Parser;
 use peerage_tests::bench::arguments::min_integer_parser;
+use peerage_tests::bench::qemu_tls::install_certificates;
 use peerage_tests::bench::stats::quantile;
 use peerage_tests::clients::terminal::TerminalSession;
 use peerage_tests::hosts::{Host, HostKit, Site, counter_guest_disk};
 use peerage_tests::process::cpu_seconds;
 use peerage_tests::wait::{LATER, until};
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 
 /// libvirt's own migration needs root on the other host's libvirt, and different host UUIDs.
 const HOST_SETUP: &str = "peerage helper allow storage network consoles vms migration --yes
@@ -154,25 +154,6 @@ fn summarize(samples: impl Iterator<Item = f64>, digits: usize) -> String {
     let samples = Vec::from_iter(samples);
     let [median, min, max] = [0.5, 0.0, 1.0].map(|share| quantile(&samples, share));
     format!("{median:.digits$} ({min:.digits$} to {max:.digits$})")
-}
-
-/// Gives each host's QEMU a certificate for the name `peer`.
-fn install_certificates(site: &Site) {
-    let mut authority = CertificateParams::default();
-    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    authority.distinguished_name.push(rcgen::DnType::CommonName, "CA");
-    let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate().unwrap()).unwrap();
-    let key = KeyPair::generate().unwrap();
-    let leaf =
-        CertificateParams::new(["peer".to_owned()]).unwrap().signed_by(&key, &authority).unwrap();
-    for dir in site.iter().map(|host| host.path("/etc/pki/qemu")) {
-        fs::create_dir_all(&dir).unwrap();
-        fs::write(dir.join("ca-cert.pem"), authority.pem()).unwrap();
-        for role in ["server", "client"] {
-            fs::write(dir.join(format!("{role}-cert.pem")), leaf.pem()).unwrap();
-            fs::write(dir.join(format!("{role}-key.pem")), key.serialize_pem()).unwrap();
-        }
-    }
 }
 
 fn create_vms(host: &Host, &CompareArgs { memory, disk, .. }: &CompareArgs) {
