@@ -6,6 +6,7 @@
 //! VM with the same UUID on an unrelated node does not get it. Deny rules are never deleted, since
 //! they still hide the VM's tasks.
 
+mod pending;
 mod restoration;
 mod saved;
 

@@ -83,6 +83,10 @@ impl Vms {
                 let result = work.await;
                 if reserving_task.is_some() {
                     vms.release_reservations(reserving_task).await;
+                    // The guest may exist although its job has failed.
+                    if result.is_err() {
+                        vms.request_recovery();
+                    }
                 }
                 result
             }
@@ -106,7 +110,14 @@ impl Vms {
         if let Some(restoration) = &restoration {
             self.reserve_uuid(restoration, job.id()).await?;
             self.begin_restoration(restoration, pool).await?;
+            self.save_pending_restoration(restoration, pool, job.id()).await;
         }
+        let old_name = match &request {
+            VmRequest::Change(id, changes) if changes.name.is_some() => {
+                self.0.guests.inventory().guest(&guest_key(id)).map(|guest| guest.name.clone())
+            }
+            _ => None,
+        };
         // The records under the UUID of a stale original belong to the restored guest.
         let was_stale = expected_change(&request).is_some_and(|(id, _)| self.is_stale(id));
         let mut vm = match self.run(request.clone(), context, &job).await {
@@ -122,9 +133,11 @@ impl Vms {
         job.set_subject(task_subject(&vm.id));
         if let Some(restoration) = restoration {
             self.finish_restoration(restoration, pool).await?;
-        }
-        if let Some(pool) = pool {
+        } else if let Some(pool) = pool {
             self.join_pool(&vm.id, pool).await?;
+        }
+        if let Some(old_name) = old_name {
+            self.follow_rename(old_name, vm.name.clone()).await;
         }
         if !was_stale && let Err(error) = self.record_for_health(&request, vm.id.clone()).await {
             job.report(&format!("the record of restored copies cannot be updated: {error}"));

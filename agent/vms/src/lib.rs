@@ -57,6 +57,8 @@ struct Shared {
     health: health::HealthState,
     query_limits: worker::QueryLimits,
     recovery: recovery::RecoveryState,
+    /// Guards the file of the restores that are not finished.
+    pending_restorations: tokio::sync::Mutex<()>,
     migrations: migration::Tracker,
 }
 
@@ -73,6 +75,7 @@ impl Vms {
             health: health::HealthState::default(),
             query_limits: worker::QueryLimits::default(),
             recovery: recovery::RecoveryState::default(),
+            pending_restorations: tokio::sync::Mutex::default(),
             migrations: migration::Tracker::default(),
         });
         let guests = &shared.guests;

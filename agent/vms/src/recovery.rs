@@ -156,8 +156,8 @@ impl Vms {
 
         let context = settings.context_with_inactive();
 
-        let VmOutcome::Recovered { removed, mut problems, is_busy, has_migrations } =
-            self.run_unattended(VmRequest::Recover, context).await?
+        let VmOutcome::Recovered { removed, mut problems, mut is_busy, has_migrations } =
+            self.run_unattended(VmRequest::Recover, context.clone()).await?
         else {
             return Err(VmErrorKind::Failed.error(unexpected_outcome()));
         };
@@ -171,6 +171,12 @@ impl Vms {
             && let Err(error) = self.forget_removed_vms(removed).await
         {
             problems.push(error.to_string());
+        }
+        if problems.is_empty() && !is_busy {
+            match self.finish_pending_restorations(&context).await {
+                Ok(is_running) => is_busy = is_running,
+                Err(error) => problems.push(error.message),
+            }
         }
         Ok(AttemptReport { problems, must_repeat: is_busy })
     }

@@ -3,7 +3,8 @@
 //! Their backups of guests are this cluster's to trust. They become its own to prune only once a
 //! user has confirmed that the former cluster is gone, because a restore can be a trial.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
 
 use peerage_cluster::roster::is_same_name;
 use peerage_crdt::{Edit, Path, Replica};
@@ -16,6 +17,8 @@ use crate::schedule::BackupSchedule;
 
 const CLUSTERS: &str = "@lineage/cluster/";
 const MEMBERS: &str = "@lineage/member/";
+/// Has a record `NODE/UUID` for each guest that is on trial.
+const TRIALS: &str = "@lineage/trial/";
 const FIELD: &str = "record";
 
 /// A cluster that this one was restored from.
@@ -46,6 +49,11 @@ impl FormerCluster {
             }
         }
         clusters
+    }
+
+    /// Returns whether all of them are known to be gone.
+    pub fn are_all_gone(replica: &Replica) -> bool {
+        Self::all(replica).values().all(|cluster| cluster.is_gone)
     }
 
     /// Returns the edits that mark all of them as gone, and resume their jobs and their schedule.
@@ -125,6 +133,38 @@ impl FormerMember {
     pub fn edit(&self, id: &NodeId) -> (Path, Edit) {
         system_record::set(member_path(id), FIELD, self)
     }
+}
+
+/// Returns the edit that puts a restored guest of `node` on trial, if one of `former_hosts` may still run
+/// it in a former cluster. A guest *on trial* does not start at boot.
+pub fn trial_edit(
+    replica: &Replica,
+    node: NodeId,
+    uuid: &str,
+    former_hosts: &BTreeSet<NodeId>,
+) -> Option<(Path, Edit)> {
+    let had_former_host = former_hosts.iter().any(|host| FormerMember::of(replica, host).is_some());
+    if !had_former_host || FormerCluster::are_all_gone(replica) {
+        return None;
+    }
+    Some(system_record::set(trial_path(node, uuid), FIELD, &true))
+}
+
+/// Returns the edit that ends the trial of a guest.
+pub fn end_trial_edit(node: NodeId, uuid: &str) -> (Path, Edit) {
+    system_record::remove(trial_path(node, uuid))
+}
+
+/// Returns the guests of `node` that are on trial.
+pub fn guests_on_trial<Id: FromStr + Ord>(replica: &Replica, node: NodeId) -> BTreeSet<Id> {
+    let prefix = format!("{TRIALS}{node}/");
+    let records =
+        replica.documents(&prefix).filter(|(_, document)| document.value(FIELD).is_some());
+    records.filter_map(|(path, _)| path.as_str().strip_prefix(&prefix)?.parse().ok()).collect()
+}
+
+fn trial_path(node: NodeId, uuid: &str) -> Path {
+    system_record::path(&format!("{TRIALS}{node}/{uuid}"))
 }
 
 fn member_path(id: &NodeId) -> Path {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_backups::jobs::BackupRecord;
+use peerage_backups::lineage::{FormerCluster, guests_on_trial};
 use peerage_guest::vm::health::is_running_copy;
 use peerage_guest::vm::{BootVerdict, VmContext, VmId, VmOutcome, VmRequest};
 use peerage_helper::FILE;
@@ -40,8 +41,7 @@ impl Vms {
         };
 
         // This one counts if the host stops waiting before the peers have answered.
-        let mut verdict =
-            BootVerdict { stale: read_stale(&membership).await, ..Default::default() };
+        let mut verdict = read_verdict(&membership).await.unwrap_or_default();
         let waiting = self.send_verdict(verdict.clone()).await;
         if waiting.is_empty() {
             return;
@@ -53,17 +53,21 @@ impl Vms {
                     "no peer has answered, so the guests start without a check for restored ones"
                 );
             }
-            verdict.stale = read_stale(&membership).await;
-            let search = self.find_running(&membership, waiting, &mut verdict.running_elsewhere);
+            verdict = read_verdict(&membership).await.unwrap_or(verdict);
+            let search =
+                self.find_running(&membership, waiting.clone(), &mut verdict.running_elsewhere);
             if timeout(LISTING_TIMEOUT, search).await.is_err() {
                 warn!("a node that may run a restored guest has not answered");
             }
         }
+        let mut containers = waiting;
+        containers.retain(|id| id.is_container() && verdict.on_trial.contains(id));
         self.send_verdict(BootVerdict { is_final: true, ..verdict }).await;
+        self.restore_onboot(containers).await;
     }
 
     /// Returns the guests that still wait for a verdict.
-    async fn send_verdict(&self, verdict: BootVerdict) -> Vec<VmId> {
+    pub(super) async fn send_verdict(&self, verdict: BootVerdict) -> Vec<VmId> {
         match self.run_unattended(VmRequest::JudgeBoot(verdict), VmContext::default()).await {
             Ok(VmOutcome::AwaitingVerdict(waiting)) => waiting,
             // Root may have denied VMs. The host then stops waiting by itself.
@@ -122,11 +126,18 @@ impl Vms {
     }
 }
 
-async fn read_stale(membership: &Membership) -> BTreeSet<VmId> {
+/// Returns what the replica alone says about the next boot.
+pub(super) async fn read_verdict(membership: &Membership) -> Option<BootVerdict> {
     let me = membership.me;
-    let read = membership.replica.read(move |replica| vm_index::stale_on(replica, me));
-    // The guard pauses a stale guest that this misses.
-    read.await.unwrap_or_default()
+    let read = membership.replica.read(move |replica| {
+        let mut verdict =
+            BootVerdict { stale: vm_index::stale_on(replica, me), ..BootVerdict::default() };
+        if !FormerCluster::are_all_gone(replica) {
+            verdict.on_trial = guests_on_trial(replica, me);
+        }
+        verdict
+    });
+    read.await.ok()
 }
 
 /// Returns whether one of the guests may have a backup, and so may have been restored.

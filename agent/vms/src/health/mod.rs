@@ -15,6 +15,7 @@ mod stale;
 mod start_gate;
 mod starter;
 mod status;
+mod trial;
 
 pub(super) use status::HealthState;
 pub use status::HealthStatus;

@@ -15,6 +15,7 @@ use super::inspector::{Inputs, Inspector};
 use super::reporter::Reporter;
 use super::starter::Starter;
 use super::status::HealthStatus;
+use super::trial::TRIAL_MESSAGE;
 use crate::Vms;
 
 const OUTAGES_FILE: &str = "outages";
@@ -321,6 +322,9 @@ impl Monitor {
     }
 
     fn explain_start(&self, id: &VmId) -> String {
+        if self.vms.0.health.held.borrow().on_trial.contains(id) {
+            return TRIAL_MESSAGE.to_owned();
+        }
         match self.inspector.obstacle(id).or_else(|| self.starter.error(id)) {
             Some(why) => format!("it did not start at boot: {why}"),
             None => "it did not start at boot".to_owned(),

@@ -4,18 +4,19 @@
 //! UUID, MAC addresses and IP addresses. The original is only paused, and nothing is deleted, because
 //! it may have data that is in no backup.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::future::pending;
 use std::time::Duration;
 
 use peerage_api::{ApiError, ErrorCode};
-use peerage_guest::vm::VmId;
+use peerage_guest::vm::{BootVerdict, VmId};
 use peerage_guests::PowerRequest;
 use peerage_inventory::{Action, State, vm_index};
 use peerage_node::membership::Membership;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
+use super::boot_verdict::read_verdict;
 use super::conflicts::{STALE_MESSAGE, is_listed};
 use crate::Vms;
 use crate::identity::{commit_edits, guest_key};
@@ -30,7 +31,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 impl Vms {
     /// Returns whether a guest of this node is a stale original.
     pub(crate) fn is_stale(&self, id: &VmId) -> bool {
-        self.0.health.stale.borrow().contains(id)
+        self.0.health.held.borrow().stale.contains(id)
     }
 
     /// Checks that a guest of this node is no stale original.
@@ -68,13 +69,12 @@ impl Vms {
                 () = guard => {}
                 changed = memberships.changed() => if changed.is_err() { return },
             }
-            self.0.health.stale.send_replace(BTreeSet::new());
+            self.0.health.held.send_replace(BootVerdict::default());
         }
     }
 
     /// Returns when the membership has ended.
     async fn guard_stale_guests(&self, membership: &Membership) {
-        let me = membership.me;
         let mut commits = membership.replica.progress();
         let mut listings = self.0.guests.changes();
         let mut failed_at = BTreeMap::new();
@@ -82,17 +82,15 @@ impl Vms {
             commits.mark_unchanged();
             listings.mark_unchanged();
             // After a failed read, the last result stays.
-            let read = membership.replica.read(move |replica| vm_index::stale_on(replica, me));
-            if let Ok(stale) = read.await
-                && *self.0.health.stale.borrow() != stale
-            {
-                self.0.health.stale.send_replace(stale);
+            let last = self.0.health.held.borrow().clone();
+            let verdict = read_verdict(membership).await.unwrap_or_else(|| last.clone());
+            if verdict != last {
+                self.0.health.held.send_replace(verdict.clone());
                 self.0.health.request_check();
             }
 
-            let stale = self.0.health.stale.borrow().clone();
             failed_at.retain(|_, at: &mut Instant| at.elapsed() < RETRY_INTERVAL);
-            for id in &stale {
+            for id in &verdict.stale {
                 if !failed_at.contains_key(id)
                     && let Err(error) = self.contain_stale_guest(membership, id).await
                 {
@@ -101,11 +99,17 @@ impl Vms {
                 }
             }
 
+            self.end_trials(membership, &verdict.on_trial).await;
+            let holds_guests = verdict.held().next().is_some();
+            if verdict != last {
+                self.send_verdict(verdict).await;
+            }
+
             sleep(DEBOUNCE).await;
             tokio::select! {
                 changed = commits.changed() => if changed.is_err() { return },
-                Ok(()) = listings.changed(), if !stale.is_empty() => {}
-                () = sleep(RETRY_INTERVAL), if !stale.is_empty() => {}
+                Ok(()) = listings.changed(), if holds_guests => {}
+                () = sleep(RETRY_INTERVAL), if holds_guests => {}
             }
         }
     }

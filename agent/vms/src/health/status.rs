@@ -1,9 +1,9 @@
 //! What the monitor shares with the API.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use peerage_guest::vm::VmId;
 use peerage_guest::vm::health::{VmProblem, VmWarning};
+use peerage_guest::vm::{BootVerdict, VmId};
 use tokio::sync::watch;
 
 /// The last observation of this node's VMs.
@@ -30,8 +30,8 @@ pub(crate) struct HealthState {
     pub(super) status: watch::Sender<HealthStatus>,
     /// Counts the requests for a check.
     pub(super) requests: watch::Sender<u64>,
-    /// The stale originals of this node.
-    pub(super) stale: watch::Sender<BTreeSet<VmId>>,
+    /// The guests of this node that are stale or on trial.
+    pub(super) held: watch::Sender<BootVerdict>,
 }
 
 impl HealthState {

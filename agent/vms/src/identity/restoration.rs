@@ -9,12 +9,14 @@ use std::collections::BTreeSet;
 use peerage_access_proto::{AuditStamp, RestoredRules, SavedRule};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_backups::jobs::{BackupJob, BackupRecord, JobRun};
+use peerage_backups::lineage::trial_edit;
 use peerage_crdt::{Actor, Edit, Path, Replica};
 use peerage_guest::vm::VmId;
 use peerage_inventory::imports::reservations::ImportReservation;
 use peerage_inventory::vm_index;
 use peerage_node::replica::{Edits, Views};
 use peerage_types::id::{GrantId, NodeId, PoolId};
+use serde::{Deserialize, Serialize};
 
 use super::saved::SavedIdentity;
 use super::{commit_edits, guest_key};
@@ -22,7 +24,7 @@ use crate::Vms;
 use crate::worker::failed;
 
 /// What the job of a restore writes to the replica for its new guest.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Restoration {
     /// The UUID in the backup.
     pub original: VmId,
@@ -33,7 +35,7 @@ pub struct Restoration {
 }
 
 /// What a restore creates.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum RestoredAs {
     /// A copy with this UUID.
     Copy(VmId),
@@ -115,9 +117,24 @@ impl Vms {
         self.write_deny_rules(original, restoration.new_id(), saved.rules.clone(), pool).await
     }
 
+    /// Gives a guest that now exists all that [`begin_restoration`](Self::begin_restoration) has left.
+    pub(crate) async fn finish_restoration(
+        &self,
+        restoration: Restoration,
+        pool: Option<PoolId>,
+    ) -> Result<(), ApiError> {
+        let id = restoration.new_id().clone();
+        self.restore_identity(restoration, pool).await?;
+        if let Some(pool) = pool {
+            self.join_pool(&id, pool).await?;
+        }
+        self.forget_pending_restoration(&id).await;
+        Ok(())
+    }
+
     /// Writes the grants, tags and jobs of a guest that is back as itself, and marks its original as
     /// stale. Without `pool`, it also takes the guest out of its former one.
-    pub(crate) async fn finish_restoration(
+    async fn restore_identity(
         &self,
         restoration: Restoration,
         pool: Option<PoolId>,
@@ -143,6 +160,7 @@ impl Vms {
                 edits.extend(access.removed_guest_edits(stamp.by, guest));
             }
             edits.extend(job_edit(replica, &id, &saved.jobs, stamp.at_ms));
+            edits.extend(trial_edit(replica, stamp.by, id.as_str(), &stale_hosts));
             for host in stale_hosts {
                 edits.extend(vm_index::stale_edit(id.as_str(), host));
             }

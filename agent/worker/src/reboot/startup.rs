@@ -64,15 +64,14 @@ pub(crate) fn is_in_progress(root: &Path) -> bool {
 
 fn hold_autostart(state: &StateDir) -> Result<()> {
     let verdict = verdict::wait(state)?;
-    for id in verdict.stale.iter().filter(|id| id.is_container()) {
-        // The agent then pauses the container.
+    for id in verdict.stale.union(&verdict.on_trial).filter(|id| id.is_container()) {
+        // The agent then pauses a stale container.
         if let Err(error) = verdict::turn_off_onboot(state, id) {
-            warn!(container = %id, %error, "cannot keep the stale container from starting");
+            warn!(container = %id, %error, "cannot keep the container from starting");
         }
     }
 
-    let mut held = verdict.stale.iter().chain(&verdict.running_elsewhere);
-    let holds_vm = held.any(|id| !id.is_container());
+    let holds_vm = verdict.held().any(|id| !id.is_container());
     let has_order =
         state.list(RECORD_EXTENSION)?.iter().any(|id| startup_of(state, id).affects_boot());
     if !(has_order || holds_vm) || Path::new(AUTOSTARTED).exists() {
@@ -126,9 +125,8 @@ fn is_due(libvirt: &Libvirt, id: &VmId) -> bool {
     if start_marks::read(&LocalSystem, id) == StartProgress::Started {
         return false;
     }
-    let verdict = verdict::read();
-    if verdict.stale.contains(id) || verdict.running_elsewhere.contains(id) {
-        info!(vm = %id, "leaving the VM off, because it was restored on another node");
+    if verdict::read().held().any(|held| held == id) {
+        info!(vm = %id, "leaving the VM off, because another host may run it");
         return false;
     }
     // The daemon may be restarting.

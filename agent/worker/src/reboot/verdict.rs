@@ -19,11 +19,13 @@ use peerage_vm::Result;
 use tracing::{info, warn};
 
 use crate::container::record::{Record, instance_name};
-use crate::error::{AtPath as _, run};
+use crate::error::{AtPath as _, optional, run};
 use crate::state::{LOCK_TIMEOUT, LockMode, StateDir};
 
 const VERDICT: &str = "/run/peerage-vms-verdict.json";
 
+/// The last verdict of any boot, in the state directory. It counts while the agent waits for the network.
+const SAVED: &str = "boot-verdict";
 /// It is shorter than systemd's default timeout for the start of a unit.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -49,6 +51,10 @@ pub(crate) fn store(state: &StateDir, verdict: &BootVerdict) -> Result<Vec<VmId>
         Replacement::new(Path::new(VERDICT)).mode(0o600).write(&json).at(VERDICT)?;
     }
 
+    if let Err(error) = save(state, verdict) {
+        warn!(%error, "cannot save which guests must not start at the next boot");
+    }
+
     // Each start of the agent gets here, and so the first one after an upgrade.
     if let Err(error) = update_start_unit() {
         warn!(%error, "cannot update the unit that starts the guests");
@@ -56,9 +62,22 @@ pub(crate) fn store(state: &StateDir, verdict: &BootVerdict) -> Result<Vec<VmId>
     Ok(waiting)
 }
 
-/// Returns the latest verdict of this boot. Without one, every guest may start.
+/// Saves the part of a verdict that outlasts this boot.
+fn save(state: &StateDir, verdict: &BootVerdict) -> Result<()> {
+    let BootVerdict { stale, on_trial, .. } = verdict.clone();
+    let path = state.0.join(SAVED);
+    if stale.is_empty() && on_trial.is_empty() {
+        return optional(fs::remove_file(&path).at(SAVED)).map(drop);
+    }
+    let json =
+        serde_json::to_vec(&BootVerdict { stale, on_trial, ..BootVerdict::default() }).at(SAVED)?;
+    Replacement::new(&path).mode(0o600).write(&json).at(SAVED)
+}
+
+/// Returns the latest verdict. Without one, every guest may start.
 pub(super) fn read() -> BootVerdict {
-    let json = fs::read(VERDICT).unwrap_or_default();
+    let saved = state_dir(Path::new(FILE)).join(SAVED);
+    let json = fs::read(VERDICT).or_else(|_| fs::read(saved)).unwrap_or_default();
     serde_json::from_slice(&json).unwrap_or_default()
 }
 

@@ -109,16 +109,25 @@ pub struct ExpectedImage {
     pub virtual_size: ByteSize,
 }
 
-/// The guests that a booting host must not start, because they were restored during its outage.
+/// The guests that a booting host must not start, because another host may run them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BootVerdict {
-    /// Those that were restored as themselves.
+    /// Those that were restored as themselves on another node.
     pub stale: BTreeSet<VmId>,
+    /// Those that were restored from a cluster which may still run, and that nobody has started since.
+    pub on_trial: BTreeSet<VmId>,
     /// Those of which a restored copy runs on another node.
     pub running_elsewhere: BTreeSet<VmId>,
     /// Whether the agent has finished asking its peers.
     pub is_final: bool,
+}
+
+impl BootVerdict {
+    /// Returns all guests that must not start.
+    pub fn held(&self) -> impl Iterator<Item = &VmId> {
+        self.stale.iter().chain(&self.on_trial).chain(&self.running_elsewhere)
+    }
 }
 
 /// A request to a worker.

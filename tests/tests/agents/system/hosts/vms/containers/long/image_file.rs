@@ -92,7 +92,8 @@ fn size_is_enforced_and_an_older_container_moves_in(engine: Engine) {
         format!("$(findmnt -nt btrfs -o TARGET --list | grep ^/var/lib/{daemon}/storage-pools/)");
     run(host, &format!("umount {pool}; systemctl restart {daemon}"));
     wait_for(host, "peerage guest start back && echo succeeded", "succeeded");
-    prints(host, &inside("back", "cat /srv/marker"), "moved");
+    // After the engine's restart, the agent's list can still show the container as stopped.
+    wait_for(host, &inside("back", "cat /srv/marker"), "moved");
 }
 
 #[test]

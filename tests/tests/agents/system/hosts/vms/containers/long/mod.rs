@@ -22,6 +22,7 @@ mod images;
 mod in_doubt;
 mod operations;
 mod pages;
+mod stale;
 mod story;
 
 use peerage_tests::hosts::{Host, Site};

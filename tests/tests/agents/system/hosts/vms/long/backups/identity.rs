@@ -17,7 +17,7 @@ const CREATE: &str = "peerage storage add own type=dir path=/mnt/own content=ima
     peerage settings set app/synced at=1 --wait all";
 
 /// Returns a guest's UUID, tags, MAC address and `onboot`, and whether ada may open its console.
-fn identity(host: &Host, guest: &str) -> [Value; 5] {
+pub(super) fn identity(host: &Host, guest: &str) -> [Value; 5] {
     let shown = run(host, &format!("peerage guest show {guest} --json"));
     let shown: Value = serde_json::from_str(&shown).unwrap();
     let path = shown["path"].as_str().unwrap();
@@ -46,6 +46,28 @@ fn deleted_vm_comes_back_as_itself_unless_a_copy_is_wanted() {
 }
 
 #[test]
+fn restored_vm_gets_its_identity_although_the_agent_dies_first() {
+    let Some(site) = backup_site(1) else { return };
+    let host = &site[0];
+    run(host, CREATE);
+    let original = identity(host, "pve-1/web");
+
+    run(
+        host,
+        r#"peerage guest remove pve-1/web --yes
+        agent=$(systemctl show peerage --property MainPID --value)
+        peerage guest restore san/web >/dev/null 2>&1 &
+        timeout 60 sh -c 'until find /mnt/own -name "*.qcow2*" | grep -q .; do :; done'
+        kill -STOP $agent"#,
+    );
+    wait_for(host, "virsh list --all --name", "web");
+    run(host, "systemctl kill --kill-whom main --signal KILL peerage");
+
+    wait_for(host, "peerage guest show pve-1/web", "prod");
+    assert_eq!(identity(host, "pve-1/web"), original);
+}
+
+#[test]
 fn returning_host_keeps_its_stale_original_off_until_that_is_removed() {
     let Some(mut site) = backup_site(2) else { return };
     run(&site[0], CREATE);
@@ -63,6 +85,16 @@ fn returning_host_keeps_its_stale_original_off_until_that_is_removed() {
     wait_for(host, "systemctl is-active peerage-vms-start", "inactive");
     prints(host, "virsh domstate web", "shut off");
     refuses(host, "peerage guest backup pve-1/web --storage san", "is stale");
+
+    // The host remembers that, for a boot at which its agent comes late.
+    run(host, "systemctl disable peerage; sync");
+    site[0].power_cut();
+    site[0].power_on();
+    site[0].wait_booted();
+    let host = &site[0];
+    wait_for(host, "journalctl -b -u peerage-vms-start", "leaving the VM off");
+    prints(host, "virsh domstate web", "shut off");
+    run(host, "systemctl enable --now peerage");
 
     run(host, "virsh start web");
     wait_for(host, "virsh domstate web", "paused");

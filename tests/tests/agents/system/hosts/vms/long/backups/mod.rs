@@ -16,3 +16,4 @@ mod pages;
 mod protection;
 mod rebuild;
 mod sequence;
+mod trial;
