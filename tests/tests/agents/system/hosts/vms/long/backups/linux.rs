@@ -20,7 +20,7 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(1200);
 const USER_DATA: &str = r#"#cloud-config
 bootcmd:
   - |
-    cd /etc/systemd/system; printf first >/root/log
+    cd /etc/systemd/system; test -e /root/log || printf first >/root/log
     printf '[Socket]\nListenStream=7000\nAccept=yes\n[Install]\nWantedBy=sockets.target\n' >log.socket
     printf '[Service]\nStandardOutput=socket\nExecStart=sh -c "printf + >>/root/log; cat /root/log"\n' >log@.service
     mkdir -p /etc/qemu; printf '[general]\nfsfreeze-hook=/root/hook\n' >/etc/qemu/qemu-ga.conf
