@@ -6,6 +6,9 @@
 //!
 //! `@vm-stale/UUID/NODE` is more than a hint: it says that the guest was restored as itself while
 //! that node was off, so the original there must not run.
+//!
+//! `@vm-replica/UUID/NODE` says that the node has a replica of the guest. With `@vm-obsolete/UUID/NODE`,
+//! the guest's node asks it to delete that.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -18,6 +21,8 @@ use peerage_types::id::NodeId;
 pub const NODES: &str = "@vm-node/";
 const COPIES: &str = "@vm-copy/";
 const STALE: &str = "@vm-stale/";
+const REPLICAS: &str = "@vm-replica/";
+const OBSOLETE: &str = "@vm-obsolete/";
 
 /// Returns the nodes that have listed a VM.
 pub fn nodes_of(replica: &Replica, uuid: &str) -> Vec<NodeId> {
@@ -26,10 +31,7 @@ pub fn nodes_of(replica: &Replica, uuid: &str) -> Vec<NodeId> {
 
 /// Returns the UUID and the node of each entry.
 pub fn entries(replica: &Replica) -> impl Iterator<Item = (&str, NodeId)> {
-    replica.documents(NODES).filter_map(|(path, _)| {
-        let (uuid, node) = path.as_str().strip_prefix(NODES)?.split_once('/')?;
-        Some((uuid, node.parse().ok()?))
-    })
+    entries_below(replica, NODES)
 }
 
 /// Returns the UUIDs of the VMs that were restored from the backups of `original`.
@@ -78,10 +80,7 @@ pub fn stale_nodes_of(replica: &Replica, uuid: &str) -> Vec<NodeId> {
 
 /// Returns the UUIDs of the stale originals on a node.
 pub fn stale_on<T: FromStr + Ord>(replica: &Replica, node: NodeId) -> BTreeSet<T> {
-    let suffix = format!("/{node}");
-    let entries =
-        replica.documents(STALE).filter_map(|(path, _)| path.as_str().strip_prefix(STALE));
-    entries.filter_map(|entry| entry.strip_suffix(&suffix)?.parse().ok()).collect()
+    uuids_on(replica, STALE, node)
 }
 
 /// Returns the edit that marks the guest on a node as stale.
@@ -95,6 +94,70 @@ pub fn unmark_edits(replica: &Replica, uuid: &str, node: Option<NodeId>) -> Vec<
     removal_edits(replica, STALE, |marked, on| {
         marked == uuid && node.as_ref().is_none_or(|node| node == on)
     })
+}
+
+/// Returns the nodes that have a replica of a guest.
+pub fn replica_nodes_of(replica: &Replica, uuid: &str) -> Vec<NodeId> {
+    values_of(replica, REPLICAS, uuid)
+}
+
+/// Returns the UUID of each replica's guest, with the node that has the replica.
+pub fn replicas(replica: &Replica) -> impl Iterator<Item = (&str, NodeId)> {
+    entries_below(replica, REPLICAS)
+}
+
+/// Returns the edits after which `me` lists exactly the replicas of the guests `uuids`.
+pub fn replica_listing_edits(
+    replica: &Replica,
+    me: NodeId,
+    uuids: &BTreeSet<String>,
+) -> Vec<(Path, Edit)> {
+    let listed: BTreeSet<String> = uuids_on(replica, REPLICAS, me);
+    let me = me.to_string();
+    let mut edits = Vec::from_iter(
+        uuids.difference(&listed).filter_map(|uuid| entry_edit(REPLICAS, uuid, &me)),
+    );
+    for root in [REPLICAS, OBSOLETE] {
+        edits
+            .extend(removal_edits(replica, root, |uuid, node| node == me && !uuids.contains(uuid)));
+    }
+    edits
+}
+
+/// Returns the guests whose replicas a node is asked to delete.
+pub fn obsolete_on<T: FromStr + Ord>(replica: &Replica, node: NodeId) -> BTreeSet<T> {
+    uuids_on(replica, OBSOLETE, node)
+}
+
+/// Returns the edits after which exactly those replicas of a guest are obsolete that are not on `kept`.
+pub fn obsolete_edits(replica: &Replica, uuid: &str, kept: &[NodeId]) -> Vec<(Path, Edit)> {
+    let marked: Vec<NodeId> = values_of(replica, OBSOLETE, uuid);
+    let mut edits = Vec::new();
+    for node in replica_nodes_of(replica, uuid) {
+        let Some(mark) = entry_edit(OBSOLETE, uuid, &node.to_string()) else { continue };
+        match (kept.contains(&node), marked.contains(&node)) {
+            (false, false) => edits.push(mark),
+            (true, true) => edits.push(system_record::remove(mark.0)),
+            _ => {}
+        }
+    }
+    edits
+}
+
+fn entries_below<'r>(
+    replica: &'r Replica,
+    root: &'static str,
+) -> impl Iterator<Item = (&'r str, NodeId)> {
+    replica.documents(root).filter_map(move |(path, _)| {
+        let (uuid, node) = path.as_str().strip_prefix(root)?.split_once('/')?;
+        Some((uuid, node.parse().ok()?))
+    })
+}
+
+fn uuids_on<T: FromStr + Ord>(replica: &Replica, root: &str, node: NodeId) -> BTreeSet<T> {
+    let suffix = format!("/{node}");
+    let entries = replica.documents(root).filter_map(|(path, _)| path.as_str().strip_prefix(root));
+    entries.filter_map(|entry| entry.strip_suffix(&suffix)?.parse().ok()).collect()
 }
 
 fn values_of<T: FromStr>(replica: &Replica, root: &str, uuid: &str) -> Vec<T> {

@@ -17,16 +17,19 @@ pub enum Feature {
     RecordKeys,
     /// Accepts pins of backup storages that leave the nodes out, and stores other nodes' backups.
     StoragePins,
+    /// Sends and stores the replicas of guests.
+    Replicas,
 }
 
 impl Feature {
-    const ALL: &[Self] = &[Self::RecordKeys, Self::StoragePins];
+    const ALL: &[Self] = &[Self::RecordKeys, Self::StoragePins, Self::Replicas];
 
     /// Returns the name, which is part of the wire format and of the API.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::RecordKeys => "keys",
             Self::StoragePins => "pins",
+            Self::Replicas => "rep",
         }
     }
 }

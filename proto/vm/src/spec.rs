@@ -587,7 +587,8 @@ impl VmSpec {
         self.disks.iter().filter(|disk| !disk.is_detached)
     }
 
-    pub(crate) fn has_attached_disk(&self, index: u8) -> bool {
+    /// Returns whether the disk with this index is attached.
+    pub fn has_attached_disk(&self, index: u8) -> bool {
         self.attached_disks().any(|disk| disk.index == index)
     }
 

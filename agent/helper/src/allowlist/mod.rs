@@ -299,7 +299,9 @@ impl Allowlist {
 
     /// Returns what VMs may use.
     pub(super) fn into_vm_policy(self, request: &VmRequest) -> Result<VmPolicy, GuestError> {
-        if (request.begins_migration() || request.transfers_backup()) && self.migration.is_none() {
+        let sends_guest =
+            request.begins_migration() || request.transfers_backup() || request.transfers_replica();
+        if sends_guest && self.migration.is_none() {
             return Err(GuestError::NotAllowed(MIGRATION_REMEDY.to_owned()));
         }
         if request.browses_backup() && self.migration.is_none() {

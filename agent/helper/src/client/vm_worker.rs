@@ -46,7 +46,10 @@ impl HelperClient {
             _ if request.transfers_backup() => "vms backups migration",
             _ if request.browses_backup() => "vms backups migration",
             VmRequest::Backup(_) => "vms backups",
-            _ if request.begins_migration() => "vms migration",
+            _ if request.transfers_replica() && request.guest_kind() == Some(Kind::Container) => {
+                "containers migration"
+            }
+            _ if request.begins_migration() || request.transfers_replica() => "vms migration",
             _ if request.guest_kind() == Some(Kind::Container) => "containers",
             _ => "vms",
         };

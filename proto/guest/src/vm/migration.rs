@@ -112,6 +112,12 @@ pub struct Departure {
     pub peer: String,
     /// The storage for all disks. By default each keeps the ID of its storage.
     pub storage: Option<String>,
+    /// Whether the target has a replica of the VM, so that only the changes need to be sent.
+    #[serde(default)]
+    pub has_replica: bool,
+    /// If this node's copy becomes a replica, the interval of its rounds in seconds.
+    #[serde(default)]
+    pub replica_every_s: Option<u32>,
 }
 
 /// What a check before a migration is about.
@@ -292,6 +298,8 @@ pub enum DataChannel {
     Mirror,
     /// NBD to `qemu-nbd`, for a disk that is not in use.
     Copy,
+    /// The changes since the replica that the target has of a running VM.
+    Changes,
 }
 
 /// A message from the agent to a migration's worker.

@@ -67,5 +67,6 @@ pub use self::protocol::ownership::{
     OwnerFinding, OwnerFindingKind, OwnerReport, OwnershipRequest, StoredVm, Takeover,
     TakeoverOptions,
 };
+pub use self::protocol::replica;
 pub use self::protocol::usage::{BridgeUsage, RelocationStep, VmUsage, VolumeUsage};
 pub use self::storage::ceph::{CEPH_CONFIG_DIR, CephLogin, is_ceph_fsid};

@@ -75,6 +75,8 @@ pub enum NoticeTopic {
     BackupJobs,
     /// A VM has dropped out of its backup job.
     BackupCoverage,
+    /// A replica is late, or the copies of a guest have diverged.
+    Replication,
 }
 
 impl NoticeTopic {
@@ -113,6 +115,7 @@ impl NoticeTopic {
         Self::VmBackups,
         Self::BackupJobs,
         Self::BackupCoverage,
+        Self::Replication,
     ];
 
     /// Looks up a topic by its name.
@@ -171,6 +174,7 @@ impl NoticeTopic {
             Self::VmBackups => "vm-backups",
             Self::BackupJobs => "backup-jobs",
             Self::BackupCoverage => "backup-coverage",
+            Self::Replication => "replication",
         }
     }
 
@@ -210,6 +214,7 @@ impl NoticeTopic {
             Self::VmBackups => "no backup of a VM is failing or overdue on this node any more",
             Self::BackupJobs => "all backup jobs can run on this node again",
             Self::BackupCoverage => "no VM of this node is missing from its backup job any more",
+            Self::Replication => "no replica needs attention on this node any more",
         }
     }
 

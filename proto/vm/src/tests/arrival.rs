@@ -71,6 +71,10 @@ impl Target {
 }
 
 impl ArrivalHost for Target {
+    fn replica_of(&self, _: u8) -> Option<crate::spec::Chain> {
+        None
+    }
+
     fn node_name(&self) -> &str {
         "pve-2"
     }

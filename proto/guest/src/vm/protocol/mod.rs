@@ -8,6 +8,7 @@
 
 pub(crate) mod image_import;
 pub(crate) mod ownership;
+pub mod replica;
 pub(crate) mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use self::image_import::ImageImport;
 use self::ownership::{OwnerReport, OwnershipRequest, StoredVm};
+use self::replica::{ReplicaRequest, StoredReplica};
 use self::usage::{RelocationStep, VmUsage};
 use super::BackupOrder;
 use super::backup::{BackupReport, BackupRequest};
@@ -213,6 +215,8 @@ pub enum VmRequest {
     ChangeSnapshots(VmId, SnapshotChange),
     /// Returns [`VmOutcome::Backups`], except for a restore.
     Backup(BackupRequest),
+    /// Works on replicas.
+    Replica(ReplicaRequest),
     /// Returns [`VmOutcome::Booted`] for a guest that was started to test a backup.
     CheckBoot(VmId),
     /// Returns [`VmOutcome::Source`], [`VmOutcome::Vm`] or [`VmOutcome::Archives`].
@@ -236,6 +240,7 @@ impl VmRequest {
             Self::Backup(
                 BackupRequest::Restore(_, options) | BackupRequest::RestoreFrom(_, options, _),
             ) => &mut options.start,
+            Self::Replica(ReplicaRequest::Promote(_, options)) => &mut options.start,
             _ => return false,
         };
         std::mem::take(start)
@@ -257,6 +262,7 @@ impl VmRequest {
             | Self::ListSnapshots(id)
             | Self::ChangeSnapshots(id, _) => Some(id),
             Self::Backup(request) => request.guest(),
+            Self::Replica(request) => request.guest(),
             Self::Import(ImportRequest::Create(order)) => Some(&order.id),
             _ => None,
         }
@@ -289,6 +295,11 @@ impl VmRequest {
     /// permission.
     pub fn begins_migration(&self) -> bool {
         matches!(self, Self::Send(_) | Self::Receive(_))
+    }
+
+    /// Returns whether it is a round of a replica, which needs the same permission.
+    pub fn transfers_replica(&self) -> bool {
+        matches!(self, Self::Replica(ReplicaRequest::Send(_) | ReplicaRequest::Receive(..)))
     }
 
     /// Returns whether a backup passes between two nodes. Like a migration, that puts a VM's data
@@ -331,6 +342,7 @@ impl VmRequest {
                 )
                 | Self::ListSnapshots(_)
                 | Self::Backup(BackupRequest::List(..))
+                | Self::Replica(ReplicaRequest::List)
                 | Self::Import(ImportRequest::List(_) | ImportRequest::Inspect(..))
         )
     }
@@ -383,6 +395,8 @@ pub enum VmOutcome {
     Snapshots(SnapshotList),
     /// The backups on a storage.
     Backups(BackupReport),
+    /// The replicas of the host, or none for a request that lists nothing.
+    Replicas(Vec<StoredReplica>),
     /// Whether the guest shows signs of life.
     Booted(bool),
     /// The state after a recovery.

@@ -19,6 +19,9 @@ pub struct VmUsage {
     pub volumes: Vec<VolumeUsage>,
     /// The bridges of its network cards.
     pub bridges: Vec<BridgeUsage>,
+    /// Whether this is only a replica of a VM of another node.
+    #[serde(default)]
+    pub is_replica: bool,
 }
 
 /// A disk or a CD of a VM.

@@ -10,6 +10,7 @@ mod writer;
 
 pub use acl::AccountKind;
 pub use reader::TarReader;
+use serde::{Deserialize, Serialize};
 pub use writer::TarWriter;
 
 /// The extended attribute with a file's ACL.
@@ -26,7 +27,7 @@ const ATTRIBUTE_PREFIX: &[u8] = b"SCHILY.xattr.";
 pub const EXTENTS_MAX: usize = 1 << 18;
 
 /// A file, without its data.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// Its path. That of an archive is not trusted.
     pub path: Vec<u8>,
@@ -47,7 +48,7 @@ pub struct Entry {
 }
 
 /// The type of an [`Entry`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EntryKind {
     /// A regular file. The data of its extents follows the entry, and the rest are holes.
     File {
@@ -71,7 +72,7 @@ pub enum EntryKind {
 }
 
 /// A range of a file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extent {
     /// Where it starts.
     pub offset: u64,

@@ -68,6 +68,17 @@ impl DiskPlanner<'_> {
     /// Decides whether a disk is shared or copied, and gives it its volume on the target.
     fn place_disk(&mut self, disk: &mut Disk) -> Result<()> {
         self.check_settings(disk)?;
+        if let Some(chain) = self.find_replica(disk) {
+            let message = format!(
+                "{} has a replica on {}, so only its changes are copied",
+                disk.name(),
+                chain.volume.storage_label()
+            );
+            self.checks.push(CheckKind::Storage.ok(message));
+            disk.chain = chain;
+            self.disks_to_copy.insert(disk.index);
+            return Ok(());
+        }
 
         let name = disk.name();
         let source_storage = disk.chain.volume.storage();
@@ -81,6 +92,20 @@ impl DiskPlanner<'_> {
             Some(chain) => self.plan_sharing(disk, chain, &storage),
             None => self.plan_copy(disk, &storage),
         }
+    }
+
+    /// Returns the replica's volume for a disk, unless the disk should go elsewhere, or has snapshots.
+    fn find_replica(&self, disk: &Disk) -> Option<Chain> {
+        let chain = self.host.replica_of(disk.index)?;
+        let is_wanted = match self.offer.storage.as_deref() {
+            Some(requested) => chain.volume.storage() == Some(requested),
+            None => !disk
+                .chain
+                .volume
+                .storage()
+                .is_some_and(|storage| self.host.is_marked_shared(storage)),
+        };
+        (is_wanted && !self.offer.file_lengths.contains_key(&disk.index)).then_some(chain)
     }
 
     /// Returns the disk's chain with the target's paths if both nodes reach it on `storage`, or

@@ -1,7 +1,7 @@
 //! What the target of a migration bases its checks on: the source's description of the VM, and the
 //! facts about its own host.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_guest::vm::snapshot::Snapshot;
 use peerage_guest::vm::{ByteSize, MigrationId, VmId};
@@ -69,6 +69,12 @@ pub struct Offer {
     /// file keeps them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub file_lengths: BTreeMap<u8, u64>,
+    /// The marks of each disk, by index. A replica that has one of them needs only the changes.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub marks: BTreeMap<u8, BTreeSet<String>>,
+    /// Whether the source keeps its copy as a replica.
+    #[serde(default)]
+    pub becomes_replica: bool,
 }
 
 impl Offer {
@@ -91,6 +97,8 @@ impl Offer {
             snapshots: Vec::new(),
             current_snapshot: None,
             file_lengths: BTreeMap::new(),
+            marks: BTreeMap::new(),
+            becomes_replica: false,
         }
     }
 
@@ -133,6 +141,9 @@ pub trait ArrivalHost {
     /// Checks that a disk's volume and base images exist as described, and that other hosts see the
     /// file locks on their storage.
     fn verify(&self, chain: &Chain) -> Result<()>;
+    /// Returns the volume of this host's replica that needs only the changes to become the disk with this index.
+    fn replica_of(&self, index: u8) -> Option<Chain>;
+
     /// Returns the free space of a volume's storage.
     fn capacity(&self, volume: &Volume) -> Result<Capacity>;
     /// Returns whether a bridge has a port that is not a guest's.
