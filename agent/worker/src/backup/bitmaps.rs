@@ -3,17 +3,16 @@
 //! In a dirty bitmap, QEMU marks the blocks of a disk that change after a backup. That backup is
 //! *tracked* while its bitmap is valid. It can then be the *base* of a backup of only the changes.
 
-use peerage_guest::vm::BackupName;
-use peerage_guest::vm::ByteSize;
+use peerage_guest::vm::{BackupName, ByteSize};
 use peerage_vm::backup::{CHAIN_LENGTH_MAX, Catalog, Manifest};
 use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::storage::VolumeId;
 use peerage_vm::{Result, fail};
 
-use crate::storage::disk_metadata::{BITMAP_PREFIX, BitmapSupport, DiskEditor, DiskMetadata};
+use crate::storage::disk_metadata::{BitmapSupport, DiskEditor, DiskMetadata, bitmap_prefix};
 
 /// The dirty bitmaps that a VM's disks had when a backup began.
-pub(super) struct DiskBitmaps<'a> {
+pub(crate) struct DiskBitmaps<'a> {
     editor: &'a DiskEditor<'a>,
     spec: &'a VmSpec,
     /// The metadata of each disk, in the order of `spec.disks`.
@@ -30,8 +29,8 @@ pub(super) struct BaseBackup<'c> {
 }
 
 impl<'a> DiskBitmaps<'a> {
-    /// Reads the bitmaps of all disks in `spec`, for a backup to `storage`.
-    pub(super) fn inspect(
+    /// Reads the bitmaps of all disks in `spec`, for copies to `storage`, which can be any unique text.
+    pub(crate) fn inspect(
         editor: &'a DiskEditor<'a>,
         spec: &'a VmSpec,
         storage: &str,
@@ -40,13 +39,11 @@ impl<'a> DiskBitmaps<'a> {
         for disk in &spec.disks {
             metadata.push(editor.inspect(disk)?);
         }
-        let hash = blake3::hash(storage.as_bytes()).to_hex();
-        let storage_prefix = format!("{BITMAP_PREFIX}{:.8}-", hash.as_str());
-        Ok(Self { editor, spec, metadata, storage_prefix })
+        Ok(Self { editor, spec, metadata, storage_prefix: bitmap_prefix(storage) })
     }
 
     /// Returns a random name for a new bitmap, or `None` if the disks cannot have one.
-    pub(super) fn generate_name(&self) -> Option<String> {
+    pub(crate) fn generate_name(&self) -> Option<String> {
         // A template's disks cannot be changed, because its linked clones keep them locked.
         if self.spec.template
             || self.metadata.iter().any(|disk| disk.bitmap_support == BitmapSupport::None)
@@ -58,7 +55,7 @@ impl<'a> DiskBitmaps<'a> {
     }
 
     /// Removes this storage's bitmaps from the disks, except for `kept_bitmap`.
-    pub(super) fn remove_all_except(&self, kept_bitmap: Option<&str>) -> Result<()> {
+    pub(crate) fn remove_all_except(&self, kept_bitmap: Option<&str>) -> Result<()> {
         if self.spec.template {
             return Ok(());
         }
@@ -127,14 +124,17 @@ impl<'a> DiskBitmaps<'a> {
 
     /// Returns the name of the bitmap that a backup has started, if it is valid on every disk.
     fn valid_bitmap<'m>(&self, backup: &'m Manifest) -> Option<&'m str> {
-        let bitmap = backup.bitmap.as_deref()?;
-        for disk in &self.metadata {
-            let has_recorded_every_write = *disk.bitmaps.get(bitmap)?;
-            if !has_recorded_every_write {
-                return None;
-            }
-        }
-        Some(bitmap)
+        backup.bitmap.as_deref().filter(|bitmap| self.is_valid(bitmap))
+    }
+
+    /// Returns whether every disk has a bitmap of this name that has recorded every write.
+    pub(crate) fn is_valid(&self, bitmap: &str) -> bool {
+        self.metadata.iter().all(|disk| disk.bitmaps.get(bitmap) == Some(&true))
+    }
+
+    /// Returns whether a bitmap is known to mark no block of any disk.
+    pub(crate) fn is_clean(&self, bitmap: &str) -> bool {
+        self.metadata.iter().all(|disk| disk.clean_bitmaps.contains(bitmap))
     }
 }
 

@@ -56,7 +56,6 @@ mod destination;
 mod draft;
 mod files;
 mod maintenance;
-mod nbd;
 mod offsite;
 mod offsite_repository;
 mod remote;
@@ -72,6 +71,7 @@ mod verify;
 mod vm;
 
 pub(crate) use backend::BackupContents;
+pub(crate) use bitmaps::DiskBitmaps;
 pub(crate) use container::ContainerBackups;
 pub(crate) use requests::serve;
 pub(crate) use vm::VmBackups;

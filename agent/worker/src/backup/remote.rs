@@ -10,28 +10,25 @@ use std::os::fd::AsFd as _;
 use std::sync::mpsc::Receiver;
 use std::thread;
 
-use peerage_guest::vm::{BackupRef, DataChannel, MigrationInput, VmError, VmErrorKind, VmEvent};
+use peerage_guest::vm::{BackupRef, DataChannel, MigrationInput, VmEvent};
 use peerage_vm::Result;
 use peerage_vm::format::{NEWEST_FORMAT, Stored as _};
 use peerage_vm::spec::{Chain, Disk, VmSpec};
 use serde::{Deserialize, Serialize};
 
 use super::contents::{Contents, verify_and_read_contents};
-use super::copy::read_error;
-use super::nbd::NbdClient;
 use super::storage_thread::StorageThread;
 use crate::channel::cancelled;
+use crate::channel::peer::{read_input, unexpected_message};
 use crate::error::AtPath as _;
 use crate::export::random_socket_dir;
 use crate::export::sockets::Sockets;
 use crate::image_tool::CacheMode;
+use crate::nbd::{NbdClient, read_error};
 use crate::records::state_files::StateFiles;
 use crate::storage::qemu_img::QemuImg;
 use crate::storage::volumes;
 use crate::worker::{RunMode, Worker};
-
-/// Maximum size of a message from the agent, in bytes. An offer has a VM's firmware variables.
-const INPUT_BYTES_MAX: usize = 16 << 20;
 
 /// All of a backup but its disks. It is no more trusted than a manifest.
 #[derive(Serialize, Deserialize)]
@@ -114,7 +111,7 @@ pub(super) fn receive_offer(
 ) -> Result<Offer> {
     match serde_json::from_str::<Offer>(&receive_offer_text(worker, frames)?) {
         Ok(offer) if offer.format <= NEWEST_FORMAT && offer.spec.id == id.uuid => Ok(offer),
-        _ => Err(unexpected_offer()),
+        _ => Err(unexpected_message()),
     }
 }
 
@@ -128,17 +125,4 @@ pub(super) fn receive_offer_text(worker: &Worker, frames: Receiver<Vec<u8>>) -> 
         }
     });
     Ok(text)
-}
-
-pub(super) fn unexpected_offer() -> VmError {
-    VmErrorKind::Failed.error(
-        "the other node has sent an unexpected message: upgrade both nodes to the same version",
-    )
-}
-
-/// Reads the agent's next message. Returns `None` at the end, or if it is too long or invalid.
-pub(super) fn read_input(frames: &Receiver<Vec<u8>>) -> Option<MigrationInput> {
-    let message_frames = frames.iter().take_while(|frame| !frame.is_empty());
-    let bytes: Vec<u8> = message_frames.flatten().take(INPUT_BYTES_MAX).collect();
-    serde_json::from_slice(&bytes).ok()
 }

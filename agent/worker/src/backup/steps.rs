@@ -16,9 +16,9 @@ use tracing::warn;
 
 use super::copy::DiskCopy;
 use super::maintenance::verify_and_prune;
-use super::remote::unexpected_offer;
 use super::repository::Repository;
 use super::storage_thread::StorageThread;
+use crate::channel::peer::unexpected_message;
 use crate::error::AtPath as _;
 use crate::state::durable;
 use crate::storage::{files, space};
@@ -149,7 +149,7 @@ fn perform(
             repository.check_images(&name, &manifest)?;
             json!(repository.commit(&name, &manifest)?)
         }
-        _ => return Err(unexpected_offer()),
+        _ => return Err(unexpected_message()),
     })
 }
 
@@ -177,7 +177,7 @@ fn begin(
 ) -> Result<BTreeMap<String, BackupFile>> {
     let has_known_files = files.keys().all(|file| data_files().any(|known| known == *file));
     if !has_known_files || repository.names()?.contains(name) {
-        return Err(unexpected_offer());
+        return Err(unexpected_message());
     }
     repository.begin(name)?;
     let mut written = BTreeMap::new();

@@ -7,6 +7,7 @@
 //! must not contain a secret.
 
 pub(crate) mod frame_reader;
+pub(crate) mod peer;
 
 use std::fmt::Display;
 use std::io::{self, Read, Write as _};
@@ -95,8 +96,12 @@ impl Channel {
 
     /// Returns a new data connection, whose other end the agent gets.
     pub(crate) fn open_stream(&self) -> Result<UnixStream> {
+        self.open_stream_of(DataChannel::Copy)
+    }
+
+    pub(crate) fn open_stream_of(&self, kind: DataChannel) -> Result<UnixStream> {
         let (stream, agent_end) = UnixStream::pair().at("a socket")?;
-        self.send_socket(&VmEvent::Stream(DataChannel::Copy), agent_end.as_fd());
+        self.send_socket(&VmEvent::Stream(kind), agent_end.as_fd());
         Ok(stream)
     }
 

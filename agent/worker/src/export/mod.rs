@@ -29,7 +29,7 @@ use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tracing::{info, warn};
+use tracing::{debug, warn};
 
 use self::sockets::Sockets;
 use crate::error::{AtPath as _, interrupted, optional};
@@ -133,7 +133,7 @@ impl<'a> Export<'a> {
     /// Captures the disks as they are now, and returns how consistent that state is. A bitmap with
     /// the name `new_bitmap` tracks all later writes, for the next incremental backup.
     pub(crate) fn begin(&self, new_bitmap: Option<&str>, freeze: Freeze) -> Result<Consistency> {
-        info!(vm = %self.spec.id, "export begun");
+        debug!(vm = %self.spec.id, "export begun");
         let journal = &self.journal;
         for dir in [&journal.qemu_sockets, &journal.own_sockets, &journal.scratch] {
             DirBuilder::new().mode(0o711).create(dir).at(dir)?;
@@ -377,7 +377,7 @@ fn clean_up(worker: &Worker, id: &VmId, journal: &Journal) -> Result<()> {
         warn!(vm = %id, error = %why, "cannot end the export");
         fail!(Interrupted, "the cleanup after a backup has failed, and will be retried: {why}");
     }
-    info!(vm = %id, "export ended");
+    debug!(vm = %id, "export ended");
     Ok(())
 }
 

@@ -55,6 +55,11 @@ impl Sockets {
         Self { dir: dir.to_owned(), vm_name: vm_name.to_owned() }
     }
 
+    /// Returns the sockets on which the source's QEMU listens, in a directory that it may own.
+    pub(crate) fn for_changes(&self) -> Self {
+        Self::in_dir(&format!("{}c", self.dir), &self.vm_name)
+    }
+
     pub(crate) fn create_dir(&self) -> Result<()> {
         DirBuilder::new().mode(0o711).create(&self.dir).at(&self.dir)
     }
@@ -127,7 +132,7 @@ impl Sockets {
         let server_pid = socket_peercred(&stream).ok()?.pid;
         let is_expected = match kind {
             DataChannel::Copy => is_qemu_nbd(server_pid),
-            DataChannel::Memory | DataChannel::Mirror => {
+            DataChannel::Memory | DataChannel::Mirror | DataChannel::Changes => {
                 Some(server_pid) == qemu_pid(&self.vm_name)
             }
         };

@@ -71,6 +71,11 @@ impl<'w> Host<'w> {
         Self { replaced, name_series, ..self }
     }
 
+    /// Makes new volumes avoid these names.
+    pub(crate) fn avoid(&mut self, volumes: impl Iterator<Item = VolumeId>) {
+        self.replaced.extend(volumes);
+    }
+
     /// Returns the limits, processors, storages and networks that a VM can have here.
     pub(crate) fn describe(&self) -> Result<VmHost> {
         Ok(VmHost {

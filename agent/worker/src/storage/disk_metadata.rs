@@ -21,6 +21,11 @@ use crate::worker::Worker;
 /// How the names of peerage's bitmaps and checkpoints begin.
 pub(crate) const BITMAP_PREFIX: &str = "peerage-";
 
+/// Returns how the names of the bitmaps begin that track the copies to one place.
+pub(crate) fn bitmap_prefix(place: &str) -> String {
+    format!("{BITMAP_PREFIX}{:.8}-", blake3::hash(place.as_bytes()).to_hex().as_str())
+}
+
 /// The disks of one VM. The caller holds the VM's lock, so the VM cannot start meanwhile.
 pub(crate) struct DiskEditor<'a> {
     worker: &'a Worker,
@@ -48,6 +53,8 @@ pub(crate) struct DiskMetadata {
     /// Maps the name of each of peerage's bitmaps to whether the bitmap is valid, which means that
     /// it has recorded every write.
     pub(crate) bitmaps: BTreeMap<String, bool>,
+    /// Those that mark no block. Only the QEMU that has the disk open can tell.
+    pub(crate) clean_bitmaps: BTreeSet<String>,
     /// The bitmaps of other programs.
     pub(crate) foreign_bitmaps: Vec<String>,
     pub(crate) bitmap_support: BitmapSupport,
@@ -122,6 +129,11 @@ impl<'a> DiskEditor<'a> {
             }
         }
         fail!(Failed, "QEMU does not report the state of {}", disk.name())
+    }
+
+    /// Returns the name of the node that has the bitmaps of an open disk.
+    pub(crate) fn bitmap_node(&self, disk: &Disk) -> Result<Value> {
+        Ok(self.query_node(disk)?["node-name"].take())
     }
 
     /// Adds a bitmap to a disk that is not open, or a transient one to a disk that is.
@@ -286,6 +298,10 @@ fn parse_metadata(image: &Value, bitmap_list: &Value) -> DiskMetadata {
     }
     let is_version_3 = image["format-specific"]["data"]["compat"] == "1.1";
     DiskMetadata {
+        clean_bitmaps: items(bitmap_list)
+            .filter(|bitmap| bitmap["count"] == 0)
+            .filter_map(item_name)
+            .collect(),
         snapshots: items(&image["snapshots"]).filter_map(item_name).collect(),
         bitmaps,
         foreign_bitmaps: foreign_bitmaps.into_iter().collect(),

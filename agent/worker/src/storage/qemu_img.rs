@@ -200,7 +200,7 @@ impl QemuImg {
         self.run_convert(&from, &to, target[0].format, cache)
     }
 
-    /// Exports a volume on a socket, until its one client has disconnected.
+    /// Exports a volume on a socket, until its one or two clients have disconnected.
     pub(crate) fn receive(
         mut self,
         target: &[Layer],
@@ -212,7 +212,11 @@ impl QemuImg {
         let cache = cache.as_str();
         self.copy_bytes = NonZeroU64::new(target[0].size.0);
         self.use_qemu_nbd(socket);
-        self.run(&["--socket", socket, "--export-name", export, "--cache", cache, &image]).map(drop)
+        let options = ["--shared", "2", "--discard", "unmap", "--cache", cache];
+        self.run(
+            &[&["--socket", socket, "--export-name", export], &options[..], &[&image]].concat(),
+        )
+        .map(drop)
     }
 
     /// Exports a disk read-only, with one of its bitmaps, until its one client has disconnected.

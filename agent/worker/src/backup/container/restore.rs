@@ -18,9 +18,10 @@ use rustix::fs::OFlags;
 use tracing::info;
 
 use crate::backup::backend::BackupSource;
-use crate::backup::remote::{read_input, receive_offer_text, unexpected_offer};
+use crate::backup::remote::receive_offer_text;
 use crate::backup::storage_thread::StorageThread;
 use crate::channel::ProgressReader;
+use crate::channel::peer::{read_input, unexpected_message};
 use crate::container::record::{Record, Work};
 use crate::container::tree::Layout;
 use crate::container::{Containers, Root, check_files};
@@ -84,7 +85,7 @@ fn read_backup(
     };
     match serde_json::from_str::<SavedContainer>(&receive_offer_text(worker, frames)?) {
         Ok(saved) if saved.spec.id == id.uuid => Ok((saved, None)),
-        _ => Err(unexpected_offer()),
+        _ => Err(unexpected_message()),
     }
 }
 

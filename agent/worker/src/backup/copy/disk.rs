@@ -8,9 +8,9 @@ use peerage_vm::spec::Disk;
 use peerage_vm::{Result, fail};
 use serde::{Deserialize, Serialize};
 
-use super::super::nbd::NbdClient;
 use super::super::repository::Repository;
-use super::{copy_disk, read_error};
+use super::copy_disk;
+use crate::nbd::{NbdClient, read_error};
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct DiskCopy {

@@ -1,4 +1,4 @@
-//! A read-only NBD client with structured replies and block status (NBD's `doc/proto.md`).
+//! An NBD client with structured replies and block status (NBD's `doc/proto.md`).
 //!
 //! The maintained client, libnbd, is a C library that every host would have to install, even one
 //! without VMs. The server is a VM's QEMU and is not trusted, so every length is checked.
@@ -7,6 +7,9 @@
 //! After it, each request has an ID (its *cookie*), and is answered in one or more *chunks*. A
 //! *metadata context* is one kind of block status: which ranges are zero, or which have changed.
 
+mod runs;
+mod writer;
+
 use std::collections::BTreeSet;
 use std::io::{self, Read as _, Write as _};
 use std::ops::Range;
@@ -14,11 +17,17 @@ use std::os::unix::net::UnixStream;
 
 use peerage_vm::backup::CLUSTER_BYTES;
 
+pub(crate) use self::runs::{Run, for_each_run, read_error};
+pub(crate) use self::writer::NbdWriter;
+
 const OPTION_MAGIC: &[u8] = b"IHAVEOPT";
 const REQUEST_MAGIC: u32 = 0x2560_9513;
 const CHUNK_MAGIC: u64 = 0x668e_33ef;
 
 const FIXED_NEWSTYLE: u32 = 1;
+
+/// The metadata context that says which ranges are zero.
+const ALLOCATION: &str = "base:allocation";
 
 /// Options, and the types of their replies.
 const OPT_GO: u32 = 7;
@@ -66,16 +75,16 @@ const ERROR_NUMBER_BYTES: u64 = 4;
 const PAYLOAD_BYTES_MAX: u64 = 2 << 20;
 const REPLIES_MAX: usize = 16;
 
-pub(super) struct NbdClient {
+pub(crate) struct NbdClient {
     stream: UnixStream,
-    pub(super) size: u64,
+    pub(crate) size: u64,
     contexts: ContextIds,
 }
 
 /// The IDs that the server has assigned to the metadata contexts.
 #[derive(Default)]
 struct ContextIds {
-    allocation: u64,
+    allocation: Option<u64>,
     bitmap: Option<u64>,
 }
 
@@ -110,7 +119,7 @@ impl BlockStatus {
 
 /// What a backup does with a cluster, which is one fixed-size block of a qcow2 image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ClusterState {
+pub(crate) enum ClusterState {
     Unchanged,
     Zero,
     Data,
@@ -128,7 +137,21 @@ struct Chunk {
 
 impl NbdClient {
     /// Opens an export. Without a bitmap, every cluster counts as changed.
-    pub(super) fn open(stream: UnixStream, export: &str, bitmap: Option<&str>) -> io::Result<Self> {
+    pub(crate) fn open(stream: UnixStream, export: &str, bitmap: Option<&str>) -> io::Result<Self> {
+        Self::open_with(stream, export, Some(ALLOCATION), bitmap)
+    }
+
+    /// Opens an export without asking which clusters are zero, which takes longer the larger the disk is.
+    pub(crate) fn open_changes(stream: UnixStream, export: &str, bitmap: &str) -> io::Result<Self> {
+        Self::open_with(stream, export, None, Some(bitmap))
+    }
+
+    fn open_with(
+        stream: UnixStream,
+        export: &str,
+        allocation: Option<&str>,
+        bitmap: Option<&str>,
+    ) -> io::Result<Self> {
         let mut client = Self { stream, size: 0, contexts: ContextIds::default() };
         let greeting = client.receive(GREETING_BYTES)?;
         // The greeting is `NBDMAGIC`, the option magic, and two bytes of flags.
@@ -136,16 +159,20 @@ impl NbdClient {
         client.stream.write_all(&FIXED_NEWSTYLE.to_be_bytes())?;
 
         client.negotiate(OPT_STRUCTURED_REPLY, &[])?;
-        client.select_contexts(export, bitmap)?;
+        client.select_contexts(export, allocation, bitmap)?;
         client.size = client.select_export(export)?;
         Ok(client)
     }
 
     /// Asks for the metadata contexts of the allocation and of the bitmap, and records their IDs.
-    fn select_contexts(&mut self, export: &str, bitmap: Option<&str>) -> io::Result<()> {
-        let allocation_name = "base:allocation";
+    fn select_contexts(
+        &mut self,
+        export: &str,
+        allocation: Option<&str>,
+        bitmap: Option<&str>,
+    ) -> io::Result<()> {
         let bitmap_name = bitmap.map(|bitmap| format!("qemu:dirty-bitmap:{bitmap}"));
-        let mut names = vec![allocation_name];
+        let mut names = Vec::from_iter(allocation);
         names.extend(bitmap_name.as_deref());
 
         let mut query = length_prefixed(export.as_bytes());
@@ -155,7 +182,9 @@ impl NbdClient {
         }
 
         let replies = self.negotiate(OPT_SET_META_CONTEXT, &query)?;
-        self.contexts.allocation = find_context_id(&replies, allocation_name)?;
+        if let Some(name) = allocation {
+            self.contexts.allocation = Some(find_context_id(&replies, name)?);
+        }
         if let Some(name) = &bitmap_name {
             self.contexts.bitmap = Some(find_context_id(&replies, name)?);
         }
@@ -179,7 +208,7 @@ impl NbdClient {
     }
 
     /// Returns the states of at least one and at most `count` clusters from `offset`.
-    pub(super) fn states(&mut self, offset: u64, count: usize) -> io::Result<Vec<ClusterState>> {
+    pub(crate) fn states(&mut self, offset: u64, count: usize) -> io::Result<Vec<ClusterState>> {
         let length = ((count * CLUSTER_BYTES) as u64).min(self.size - offset);
         let request = encode_request(CMD_BLOCK_STATUS, STATUS_COOKIE, offset..offset + length);
         self.stream.write_all(&request)?;
@@ -207,7 +236,7 @@ impl NbdClient {
 
             if let Some((id_bytes, extents)) = payload.split_at_checked(CONTEXT_ID_BYTES) {
                 let context_id = decode_number(id_bytes);
-                if context_id == self.contexts.allocation {
+                if Some(context_id) == self.contexts.allocation {
                     require(has_data.is_empty())?;
                     has_data = mark_clusters(extents, length, |flags| flags & STATE_ZERO == 0);
                 } else {
@@ -219,12 +248,15 @@ impl NbdClient {
                 break;
             }
         }
+        if self.contexts.allocation.is_none() {
+            has_data = vec![true; is_dirty.len()];
+        }
         let has_bitmap = self.contexts.bitmap.is_some();
         Ok(BlockStatus { has_data, is_dirty: if has_bitmap { Some(is_dirty) } else { None } })
     }
 
     /// Requests all ranges at once, and stores their contents back to back in `buffer`.
-    pub(super) fn read(&mut self, ranges: &[Range<u64>], mut buffer: &mut [u8]) -> io::Result<()> {
+    pub(crate) fn read(&mut self, ranges: &[Range<u64>], mut buffer: &mut [u8]) -> io::Result<()> {
         // Replies can come in any order. The cookie of a request is its index in `ranges`, and in
         // `unfilled`, which holds its part of the buffer until the reply takes it.
         let mut requests = Vec::new();
@@ -275,7 +307,7 @@ impl NbdClient {
     }
 
     /// Ends the session, as QEMU logs an error otherwise.
-    pub(super) fn close(mut self) {
+    pub(crate) fn close(mut self) {
         // All data has been read, so a failure does not affect the backup.
         let _ = self.stream.write_all(&encode_request(CMD_DISCONNECT, 0, 0..0));
     }
@@ -306,6 +338,10 @@ impl NbdClient {
     /// Reads the header of the next chunk. A chunk that reports an error is returned as that error.
     fn next_chunk(&mut self) -> io::Result<Chunk> {
         let header = self.receive(CHUNK_HEADER_BYTES)?;
+        self.parse_chunk(&header)
+    }
+
+    fn parse_chunk(&mut self, header: &[u8]) -> io::Result<Chunk> {
         let magic = decode_number(&header[0..4]);
         let flags = decode_number(&header[4..6]);
         let kind = decode_number(&header[6..8]);
