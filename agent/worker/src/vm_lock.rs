@@ -36,6 +36,11 @@ pub(crate) fn lock_definition(worker: &Worker, id: &VmId, mode: LockMode) -> Res
 
     // Another worker may have run in between, so the VM is loaded and checked again under the lock.
     let lock = worker.state.lock(id, mode, LOCK_TIMEOUT)?;
+    Ok((load_locked(worker, id)?, lock))
+}
+
+/// Loads a VM whose lock the caller holds. Fails if it has unfinished work.
+pub(crate) fn load_locked(worker: &Worker, id: &VmId) -> Result<Vm> {
     let vm = Vm::load(worker, id)?;
     Vm::check_not_migrating(worker, id)?;
     if is_unfinished(worker, id, &vm)? && !worker.context.is_dry_run {
@@ -48,7 +53,7 @@ pub(crate) fn lock_definition(worker: &Worker, id: &VmId, mode: LockMode) -> Res
     if !worker.context.is_dry_run {
         export::recover(worker, id, LOCK_TIMEOUT)?;
     }
-    Ok((vm, lock))
+    Ok(vm)
 }
 
 fn is_unfinished(worker: &Worker, id: &VmId, vm: &Vm) -> Result<bool> {

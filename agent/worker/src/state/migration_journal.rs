@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use peerage_guest::vm::{MigrationId, MigrationPhase, MigrationState, VmId};
 use peerage_helper::vms::MIGRATION_EXTENSION;
-use peerage_vm::format::{FIRST_FORMAT, Stored};
+use peerage_vm::format::{FIRST_FORMAT, OWNERS_FORMAT, Stored};
 use peerage_vm::{Result, fail};
 use serde::{Deserialize, Serialize};
 
@@ -33,11 +33,30 @@ pub(crate) struct Journal {
     pub(crate) was_running: bool,
     /// The ID of the boot in which the migration began.
     pub(crate) boot: String,
+    /// On the source, whether only the changes since a replica are sent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) uses_replica: bool,
+    /// On the source, the replica that its copy becomes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) future_replica: Option<FutureReplica>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FutureReplica {
+    /// The indexes of the disks whose volumes stay.
+    pub(crate) disks: BTreeSet<u8>,
+    pub(crate) every_s: u32,
+    /// When the migration began, in milliseconds since 1970.
+    pub(crate) time_ms: u64,
 }
 
 impl Stored for Journal {
     fn lowest_format(&self) -> u32 {
-        FIRST_FORMAT
+        if self.uses_replica || self.future_replica.is_some() {
+            OWNERS_FORMAT
+        } else {
+            FIRST_FORMAT
+        }
     }
 }
 
@@ -59,7 +78,15 @@ impl Journal {
             is_active: false,
             problem: None,
         };
-        Self { state, copied: [].into(), shared: [].into(), was_running: false, boot: boot_id() }
+        Self {
+            state,
+            copied: [].into(),
+            shared: [].into(),
+            was_running: false,
+            boot: boot_id(),
+            uses_replica: false,
+            future_replica: None,
+        }
     }
 
     /// Fails if this host already has the journal of a migration that another node offers.

@@ -3,6 +3,7 @@
 
 pub(crate) mod durable;
 pub(crate) mod migration_journal;
+pub(crate) mod yielding_lock;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -13,7 +14,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use peerage_base::atomic_file::Replacement;
-use peerage_guest::vm::VmId;
+use peerage_guest::vm::{VmErrorKind, VmId};
 use peerage_helper::vms::{LOCK_EXTENSION, RECORD_EXTENSION};
 use peerage_vm::format::{FIRST_FORMAT, NEWEST_FORMAT, Stored, lowest_format_of};
 use peerage_vm::host::capabilities::QemuUser;
@@ -32,6 +33,8 @@ pub(crate) const SEED: &str = "seed.img";
 pub(crate) const ORIGINAL_XML: &str = "xml";
 /// An empty file that a removed VM leaves.
 pub(crate) const TOMBSTONE: &str = "removed";
+/// Locked while the holder of the VM's lock would give that up: see [`yielding_lock`].
+const YIELDS: &str = "yields";
 /// The journal of an image's upload.
 pub(crate) const UPLOAD: &str = "upload";
 /// The journal of a backup's NBD export.
@@ -52,13 +55,20 @@ pub(crate) const STAGED_FIRMWARE: &str = "firmware";
 pub(crate) const STAGED_SNAPSHOTS: &str = "staged-snapshots";
 /// What this host knows of its ownership. It is also the prefix of the related extensions.
 pub(crate) const OWNER: &str = "owner";
+/// The record of a guest's replica. It is also the prefix of the related extensions.
+pub(crate) const REPLICA: &str = "replica";
+/// The prefix of the extension of the file that lists what a replica of a container has.
+pub(crate) const INDEX_PREFIX: &str = "index-";
 /// The prefix of the extension of the file that is saved with each snapshot.
 pub(crate) const SAVED_PREFIX: &str = "snapshot-";
 /// A file has this extension until it is complete and is renamed into place.
 const TEMPORARY: &str = "new";
+const REPLICA_TEMPORARY: &str = "replica.new";
 
 /// How long an operation waits for another on the same VM.
 pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long it waits for one that has been asked to yield.
+const YIELD_TIMEOUT: Duration = Duration::from_secs(10);
 const LOCK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The spec of a VM, and the write-ahead log of its current transaction.
@@ -216,7 +226,9 @@ impl StateDir {
     /// Creates or replaces a file atomically.
     pub(crate) fn write_file(&self, id: &VmId, extension: &str, bytes: &[u8]) -> Result<()> {
         let path = self.path(id, extension);
-        let replacement = Replacement::new(&path).temp_path(self.path(id, TEMPORARY));
+        // A replica has its own lock.
+        let temporary = if extension.starts_with(REPLICA) { REPLICA_TEMPORARY } else { TEMPORARY };
+        let replacement = Replacement::new(&path).temp_path(self.path(id, temporary));
         durable::replace(replacement, bytes, &path)?;
         self.sync()
     }
@@ -228,6 +240,7 @@ impl StateDir {
             EXPORT,
             FREEZE,
             HOTPLUG_INTENT,
+            INDEX_PREFIX,
             MIRROR,
             SNAPSHOT_INTENT,
             STAGED_FIRMWARE,
@@ -239,7 +252,7 @@ impl StateDir {
         self.remove_files(id, |extension| {
             prefixes.iter().any(|prefix| extension.starts_with(prefix))
         })?;
-        for extension in [SEED, ORIGINAL_XML, TEMPORARY, RECORD_EXTENSION, UPLOAD, LOCK] {
+        for extension in [SEED, ORIGINAL_XML, TEMPORARY, YIELDS, RECORD_EXTENSION, UPLOAD, LOCK] {
             durable::unlink(&self.path(id, extension))?;
         }
         Ok(())
@@ -279,8 +292,30 @@ impl StateDir {
 
     /// Takes a lock, which ends with the returned file or with the process.
     pub(crate) fn lock(&self, name: impl Display, mode: LockMode, wait: Duration) -> Result<File> {
+        let mut deadline = Instant::now() + wait;
+        let mut is_retry = false;
+        let mut has_asked = false;
+        loop {
+            match self.try_lock(&name, mode) {
+                // A holder that yields can have ended between the first attempt and the question.
+                Err(error)
+                    if error.kind == VmErrorKind::Busy
+                        && (!is_retry || Instant::now() < deadline) => {}
+                result => return result,
+            }
+            if yielding_lock::ask_to_yield(&self.path(&name, YIELDS)) && !has_asked {
+                deadline = deadline.max(Instant::now() + YIELD_TIMEOUT);
+                has_asked = true;
+            }
+            if is_retry {
+                thread::sleep(LOCK_INTERVAL);
+            }
+            is_retry = true;
+        }
+    }
+
+    fn try_lock(&self, name: impl Display, mode: LockMode) -> Result<File> {
         let path = self.path(name, LOCK);
-        let deadline = Instant::now() + wait;
         let mut file = open_lock_file(&path)?;
         loop {
             let attempt = match mode {
@@ -288,9 +323,6 @@ impl StateDir {
                 LockMode::Exclusive => file.try_lock(),
             };
             match attempt {
-                Err(TryLockError::WouldBlock) if Instant::now() < deadline => {
-                    thread::sleep(LOCK_INTERVAL)
-                }
                 Err(TryLockError::WouldBlock) => fail!(
                     Busy,
                     "another operation on the VM is in progress: see `peerage task list --status \
