@@ -423,6 +423,14 @@ pub(crate) fn qemu_pid(name: &str) -> Option<Pid> {
     read_pid_file(format!("/run/libvirt/qemu/{}", pid_file_name(name)))
 }
 
+/// Returns whether a VM's QEMU was started to receive a migration, or `true` if that is unknown.
+pub(crate) fn may_have_arrived_by_migration(name: &str) -> bool {
+    let Some(pid) = qemu_pid(name) else { return true };
+    let path = format!("/proc/{}/cmdline", pid.as_raw_nonzero());
+    let Ok(command_line) = std::fs::read(path) else { return true };
+    command_line.split(|byte| *byte == 0).any(|argument| argument == b"-incoming")
+}
+
 /// libvirt escapes the domain's name as for XML (`virPidFileBuildPath`).
 fn pid_file_name(name: &str) -> String {
     let entities =

@@ -8,6 +8,7 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use peerage_guest::vm::failover::FailoverRequest;
+use peerage_guest::vm::replica::ReplicaRequest;
 use peerage_guest::vm::{
     OwnershipRequest, VmDetails, VmErrorKind, VmEvent, VmId, VmOutcome, VmRequest,
 };
@@ -30,7 +31,9 @@ use crate::storage::drivers::HostDrivers;
 use crate::storage::qemu_img::QemuImgTool;
 use crate::system::LocalSystem;
 use crate::worker::Worker;
-use crate::{backup, failover, import, log, migration, ownership, passthrough, recovery, takeover};
+use crate::{
+    backup, failover, import, log, migration, ownership, passthrough, recovery, replica, takeover,
+};
 
 /// How long a cancelled operation may take to undo its work. A recovery does the rest.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
@@ -136,7 +139,9 @@ pub(crate) fn dispatch(
         VmRequest::ProtectImages(storage) => {
             image_privacy::protect(worker, &storage).map(VmOutcome::Images)
         }
-        VmRequest::ListUsage => usage::list(worker).map(VmOutcome::Usage),
+        VmRequest::ListUsage => {
+            Ok(VmOutcome::Usage([usage::list(worker)?, replica::list_usage(worker)?].concat()))
+        }
         VmRequest::ListDevices => passthrough::listing::list(worker).map(VmOutcome::Devices),
         VmRequest::ImportImage(order) => {
             upload::receive(worker, &order, frames).map(VmOutcome::Image)
@@ -176,6 +181,15 @@ pub(crate) fn dispatch(
             // A host also stores and sends the backups of a kind of guest that it does not run.
             let contents = backend_for(request.guest().map_or(kind, VmId::kind)).backups();
             backup::serve(worker, contents, request, frames)
+        }
+        VmRequest::Replica(ReplicaRequest::Promote(id, options)) if kind == Kind::Vm => {
+            takeover::replica::promote(worker, &id, &options).map(vm_outcome)
+        }
+        VmRequest::Replica(ReplicaRequest::Promote(id, options)) => {
+            takeover::container::promote(worker, &id, &options).map(vm_outcome)
+        }
+        VmRequest::Replica(request) => {
+            replica::serve(worker, request, frames).map(VmOutcome::Replicas)
         }
         VmRequest::ListSnapshots(id) => {
             backend.list_snapshots(worker, &id).map(VmOutcome::Snapshots)

@@ -13,13 +13,13 @@ use peerage_vm::Result;
 use tracing::warn;
 
 use crate::backend::backend_for;
-use crate::export;
 use crate::operations::change;
 use crate::reboot::paused_vms;
 use crate::running::freeze;
-use crate::state::{LOCK, Record, TOMBSTONE, UPLOAD, migration_journal};
+use crate::state::{LOCK, REPLICA, Record, TOMBSTONE, UPLOAD, migration_journal};
 use crate::storage::direct_io;
 use crate::worker::Worker;
+use crate::{export, replica};
 
 /// How long a recovery goes on reporting that a VM was removed.
 const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -41,6 +41,7 @@ pub(crate) fn recover(worker: &Worker) -> Result<VmOutcome> {
             problems.push(error.message);
         }
     }
+    let mut errors = Vec::new();
     for id in ids {
         // All steps run even if one fails.
         let results = [
@@ -49,13 +50,17 @@ pub(crate) fn recover(worker: &Worker) -> Result<VmOutcome> {
             backend_for(id.kind()).recover(worker, &id),
             paused_vms::restore(worker, &id),
         ];
-        for error in results.into_iter().filter_map(Result::err) {
-            if error.kind == VmErrorKind::Busy {
-                is_busy = true;
-            } else {
-                warn!(vm = %id, %error, "recovery failed");
-                problems.push(error.message);
-            }
+        errors.extend(results.into_iter().filter_map(Result::err).map(|error| (id.clone(), error)));
+    }
+    for id in state.list(REPLICA)? {
+        errors.extend(replica::recover(worker, &id).err().map(|error| (id, error)));
+    }
+    for (id, error) in errors {
+        if error.kind == VmErrorKind::Busy {
+            is_busy = true;
+        } else {
+            warn!(vm = %id, %error, "recovery failed");
+            problems.push(error.message);
         }
     }
 

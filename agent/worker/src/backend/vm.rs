@@ -16,11 +16,11 @@ use crate::host::Host;
 use crate::migration::{self, HandoverActions, VmHandover};
 use crate::new_guest::Disks;
 use crate::operations::{change, clone, create, relocate, remove, snapshot, upload};
-use crate::snapshots;
 use crate::state::LockMode;
 use crate::vm::Vm;
 use crate::vm_lock::{finish_interrupted, has_intent};
 use crate::worker::Worker;
+use crate::{replica, snapshots};
 
 pub(super) struct VmBackend;
 
@@ -68,6 +68,7 @@ impl GuestBackend for VmBackend {
         confirmation: &str,
         disks: Disks,
     ) -> Result<VmDetails> {
+        replica::end_if_taken(worker, id)?;
         remove::remove(worker, id, confirmation, disks)
     }
 

@@ -6,7 +6,7 @@ use peerage_vm::spec::Volume;
 use peerage_vm::{Result, fail_at};
 use tracing::warn;
 
-use crate::state::TOMBSTONE;
+use crate::state::{REPLICA, TOMBSTONE};
 use crate::storage::{files, locations};
 use crate::worker::Worker;
 
@@ -22,6 +22,14 @@ pub(crate) fn reclaim_uuid(worker: &Worker, id: &VmId) -> Result<()> {
             Exists,
             "this node already has the guest, or is restoring it: restore it with --in-place, or \
              add --copy"
+        );
+    }
+    if state.has(id, REPLICA)? {
+        fail_at!(
+            "copy",
+            Exists,
+            "this node has a replica of the guest, which may be newer than the backup: bring it back with \
+             `peerage guest recover`, choose another node, or add --copy"
         );
     }
     for storage in worker.context.storages.iter().map(|storage| &storage.id) {

@@ -97,14 +97,7 @@ fn read_usage(worker: &Worker, id: VmId, bridges: &[HostBridge]) -> Result<VmUsa
 fn spec_volumes(worker: &Worker, spec: &VmSpec) -> Vec<VolumeUsage> {
     let mut volumes = Vec::new();
     for disk in &spec.disks {
-        let usage = match &disk.chain.volume {
-            Volume::File(file) => file_usage(worker, file),
-            volume @ (Volume::Logical(_) | Volume::Zvol(_) | Volume::Rbd(_)) => VolumeUsage {
-                storage: volume.storage().map(str::to_owned),
-                path: Some(volume.path()),
-                ..VolumeUsage::default()
-            },
-        };
+        let usage = volume_usage(worker, &disk.chain.volume);
         volumes.push(VolumeUsage { size: Some(disk.chain.size), ..usage });
     }
     let is_on_rbd = spec.disks.iter().any(|disk| matches!(disk.chain.volume, Volume::Rbd(_)));
@@ -134,4 +127,15 @@ fn file_usage(worker: &Worker, file: &FileRef) -> VolumeUsage {
         }
     }
     usage
+}
+
+pub(crate) fn volume_usage(worker: &Worker, volume: &Volume) -> VolumeUsage {
+    match volume {
+        Volume::File(file) => file_usage(worker, file),
+        Volume::Logical(_) | Volume::Zvol(_) | Volume::Rbd(_) => VolumeUsage {
+            storage: volume.storage().map(str::to_owned),
+            path: Some(volume.path()),
+            ..VolumeUsage::default()
+        },
+    }
 }
