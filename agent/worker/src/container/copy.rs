@@ -3,7 +3,7 @@
 //! The engine would use rsync, which reads each hole of a sparse file, and keep the container frozen
 //! for that long. One user with a high ID makes /var/log/lastlog hundreds of gigabytes long.
 
-use std::io::{self, BufWriter, Write as _};
+use std::io::{self, BufWriter, PipeWriter, Write as _};
 use std::thread;
 
 use peerage_vm::Result;
@@ -12,6 +12,7 @@ use peerage_vm::container::{ContainerSpec, Startability};
 use super::record::{Record, Work};
 use super::tree::Layout;
 use super::{Containers, Power, Root};
+use crate::channel::Channel;
 use crate::error::AtPath as _;
 use crate::state::migration_journal::boot_id;
 
@@ -57,13 +58,21 @@ impl Containers<'_> {
     /// Copies the files of a container that does not run.
     pub(super) fn copy_files(&self, source: &ContainerSpec, target: &Root) -> Result<()> {
         let source = self.open_own_root(source)?;
-        let channel = &self.worker.channel;
+        target.fill(&self.worker.channel, move |output| source.pack(output, NAME, &mut |_| Ok(())))
+    }
+}
+
+impl Root {
+    /// Unpacks the archive that `pack` writes on another thread.
+    pub(crate) fn fill(
+        &self,
+        channel: &Channel,
+        pack: impl FnOnce(BufWriter<PipeWriter>) -> Result<BufWriter<PipeWriter>> + Send,
+    ) -> Result<()> {
         let (reader, writer) = io::pipe().at(NAME)?;
         thread::scope(|scope| {
-            let packer = scope.spawn(move || {
-                source.pack(BufWriter::new(writer), NAME, &mut |_| Ok(()))?.flush().at(NAME)
-            });
-            let unpacked = target.unpack(channel, NAME, reader, Layout::Plain);
+            let packer = scope.spawn(move || pack(BufWriter::new(writer))?.flush().at(NAME));
+            let unpacked = self.unpack(channel, NAME, reader, Layout::Plain);
             let packed = packer.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             // A failure of one side also fails the other, and either can be the cause.
             match (packed, unpacked) {

@@ -37,7 +37,7 @@ pub(crate) struct Root {
 
 #[cfg(any(test, feature = "fuzzing"))]
 impl Root {
-    pub(super) fn at(path: &std::path::Path, id_map: IdMap) -> Self {
+    pub(crate) fn at(path: &std::path::Path, id_map: IdMap) -> Self {
         let dir = std::fs::File::open(path).unwrap().into();
         Self { dir, id_map, shares_space: true, pool_free_bytes: None, _mount: None }
     }

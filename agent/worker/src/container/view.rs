@@ -3,15 +3,23 @@
 use std::time::Duration;
 
 use peerage_guest::vm::Consistency;
-use peerage_vm::Result;
 use peerage_vm::container::{ContainerSpec, Startability};
+use peerage_vm::{Result, fail};
 
-use super::record::{Record, temporary_name};
+use super::record::{Record, Work, temporary_name};
 use super::staging::CopyKind;
-use super::{Containers, Root};
+use super::{Containers, Power, Root};
+use crate::state::migration_journal::boot_id;
 
 /// How long a check counts a container's files. After that, it uses the count so far.
 const MEASURE_TIME_MAX: Duration = Duration::from_secs(4);
+
+/// Whether a container is paused while its files are read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pause {
+    Yes,
+    No,
+}
 
 impl Containers<'_> {
     /// Returns the space that a container's files take. A dry run may get too low a number.
@@ -72,6 +80,42 @@ impl Containers<'_> {
             "the container is not paused, so files that change meanwhile can be inconsistent",
         );
         Ok((self.open_root(&record.spec.root.location, &name)?, Consistency::Crash))
+    }
+
+    /// Calls `read` on a running container's files as they are at one instant, and tells it whether the container is paused
+    /// for that. Unlike a transaction, this leaves the instance's configuration alone.
+    pub(crate) fn read_at_rest(
+        &self,
+        record: &mut Record,
+        read: impl FnOnce(&Root, Pause) -> Result<()>,
+    ) -> Result<()> {
+        let state = &self.worker.state;
+        let spec = record.spec.clone();
+        let name = spec.instance_name();
+        let instance = self.engine.require(&name)?;
+        if instance.is_stopped() || instance.is_frozen() {
+            // Nothing would keep it from running again meanwhile.
+            fail!(Busy, "{} has just stopped or paused: try again", spec.name);
+        }
+
+        let result;
+        if spec.root.location.is_copy_on_write() {
+            record.store(state, Some(Work::prepare()))?;
+            let copy =
+                self.copy_instance(&name, &temporary_name(&spec.id), &spec, CopyKind::Linked);
+            result = copy.and_then(|root| read(&root, Pause::No));
+            self.close_snapshot(&spec)?;
+        } else {
+            let root = self.open_own_root(&spec)?;
+            // The record comes first, so that a recovery thaws the container after a crash.
+            record.store(state, Some(Work::Prepare { is_frozen: true, boot: boot_id() }))?;
+            result = self.engine.power(&name, Power::Freeze).and_then(|()| read(&root, Pause::Yes));
+            if self.engine.require(&name)?.is_frozen() {
+                self.engine.power(&name, Power::Thaw)?;
+            }
+        }
+        record.store(state, None)?;
+        result
     }
 
     /// Opens the files of a snapshot. The caller then calls [`close_snapshot`](Self::close_snapshot).

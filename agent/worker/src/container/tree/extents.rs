@@ -10,7 +10,7 @@ use rustix::io::Errno;
 const EXTENT_ALIGNMENT: u64 = 512;
 
 /// Returns the ranges of a file that have data. Beyond the limit, the last one has all the rest.
-pub(super) fn extents_of(file: &File, size: u64) -> rustix::io::Result<Vec<Extent>> {
+pub(crate) fn extents_of(file: &File, size: u64) -> rustix::io::Result<Vec<Extent>> {
     let mut extents = Vec::new();
     let mut position = 0;
     while position < size {

@@ -5,6 +5,7 @@
 //! is resolved by the kernel within the container's root.
 
 mod acls;
+pub(crate) mod changes;
 mod extents;
 mod guest_files;
 mod pack;
@@ -13,6 +14,8 @@ mod tests;
 mod unpack;
 mod walk;
 
+pub(crate) use self::extents::extents_of;
+pub(crate) use self::pack::ArchiveWriter;
 pub(crate) use self::unpack::Layout;
 
 /// Unpacks an image into an empty directory, as into a new container.

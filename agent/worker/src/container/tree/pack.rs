@@ -19,12 +19,9 @@ use crate::error::AtPath as _;
 
 const BUFFER_BYTES: usize = 256 << 10;
 
-struct Packer<'p, W> {
-    root: &'p Root,
-    archive: TarWriter<W>,
-    /// What an error calls the output.
-    destination: &'p str,
-    on_progress: &'p mut dyn FnMut(u64) -> Result<()>,
+/// Describes the files of one walk.
+pub(super) struct Describer<'r> {
+    root: &'r Root,
     /// The files whose other names are still to come, by their device and their inode.
     links: HashMap<(u64, u64), HardLinks>,
     buffer: Vec<u8>,
@@ -33,6 +30,15 @@ struct Packer<'p, W> {
 struct HardLinks {
     first_path: Vec<u8>,
     remaining: u64,
+}
+
+/// Writes entries with the data of their files.
+pub(crate) struct ArchiveWriter<'w, W> {
+    archive: TarWriter<W>,
+    /// What an error calls the output.
+    destination: &'w str,
+    on_progress: &'w mut dyn FnMut(u64) -> Result<()>,
+    buffer: Vec<u8>,
 }
 
 impl Root {
@@ -44,35 +50,34 @@ impl Root {
         destination: &str,
         on_progress: &mut dyn FnMut(u64) -> Result<()>,
     ) -> Result<W> {
-        let mut packer = Packer {
-            root: self,
-            archive: TarWriter::new(output),
-            destination,
-            on_progress,
-            links: HashMap::new(),
-            buffer: vec![0; BUFFER_BYTES],
-        };
-        self.walk(|node| packer.add(node).map(ControlFlow::Continue))?;
-        packer.archive.finish().at(destination)
+        let mut describer = Describer::new(self);
+        let mut writer = ArchiveWriter::new(output, destination, on_progress);
+        self.walk(|node| {
+            if let Some((entry, file)) = describer.describe(node)? {
+                let entry = link_to(entry, describer.earlier_name(node));
+                writer.add(&entry, file.as_ref())?;
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        writer.finish()
     }
 }
 
-impl<W: Write> Packer<'_, W> {
-    fn add(&mut self, node: &Node<'_>) -> Result<()> {
-        // An entry without data must also let the caller stop the work.
-        (self.on_progress)(0)?;
-        // Otherwise the archive could not be restored.
+impl<'r> Describer<'r> {
+    pub(super) fn new(root: &'r Root) -> Self {
+        Self { root, links: HashMap::new(), buffer: vec![0; ATTRIBUTE_BYTES_MAX] }
+    }
+
+    /// Returns the entry of a file, and the file if it can be opened. Returns `None` if it is left out.
+    pub(super) fn describe(&mut self, node: &Node<'_>) -> Result<Option<(Entry, Option<File>)>> {
+        // Otherwise the entry could not be restored.
         check_depth(node.path)?;
         let mut file = None;
         if matches!(node.file_type(), FileType::RegularFile | FileType::Directory) {
-            let Some(opened) = node.open()? else { return Ok(()) };
+            let Some(opened) = node.open()? else { return Ok(None) };
             file = Some(File::from(opened));
         }
-        let Some(mut kind) = kind_of(node, file.as_ref())? else { return Ok(()) };
-        if let Some(first_path) = self.earlier_name(node) {
-            kind = EntryKind::HardLink(first_path);
-            file = None;
-        }
+        let Some(kind) = kind_of(node, file.as_ref())? else { return Ok(None) };
 
         let status = &node.status;
         let mut entry = Entry {
@@ -89,19 +94,11 @@ impl<W: Write> Packer<'_, W> {
             entry.attributes = self.attributes(file).at(shown(node.path))?;
         }
         self.root.id_map.unshift(&mut entry);
-        self.archive.begin(&entry).at(self.destination)?;
-        if let EntryKind::File { extents, .. } = &entry.kind
-            && let Some(file) = &file
-        {
-            for extent in extents {
-                self.copy(file, *extent, node.path)?;
-            }
-        }
-        Ok(())
+        Ok(Some((entry, file)))
     }
 
     /// Returns the path under which the archive already has this file.
-    fn earlier_name(&mut self, node: &Node<'_>) -> Option<Vec<u8>> {
+    pub(super) fn earlier_name(&mut self, node: &Node<'_>) -> Option<Vec<u8>> {
         let status = &node.status;
         if node.file_type() == FileType::Directory || node.link_count() < 2 {
             return None;
@@ -123,7 +120,7 @@ impl<W: Write> Packer<'_, W> {
     }
 
     fn attributes(&mut self, file: &File) -> rustix::io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
-        let buffer = &mut self.buffer[..ATTRIBUTE_BYTES_MAX];
+        let buffer = &mut self.buffer[..];
         let mut attributes = Vec::new();
         for name in attribute_names(file, buffer)? {
             if !is_kept_attribute(name.as_bytes()) {
@@ -136,6 +133,45 @@ impl<W: Write> Packer<'_, W> {
             }
         }
         Ok(attributes)
+    }
+}
+
+/// Turns an entry into a hard link, if its file has an earlier name.
+pub(super) fn link_to(entry: Entry, first_path: Option<Vec<u8>>) -> Entry {
+    match first_path {
+        Some(path) => Entry { kind: EntryKind::HardLink(path), attributes: Vec::new(), ..entry },
+        None => entry,
+    }
+}
+
+impl<'w, W: Write> ArchiveWriter<'w, W> {
+    pub(crate) fn new(
+        output: W,
+        destination: &'w str,
+        on_progress: &'w mut dyn FnMut(u64) -> Result<()>,
+    ) -> Self {
+        Self {
+            archive: TarWriter::new(output),
+            destination,
+            on_progress,
+            buffer: vec![0; BUFFER_BYTES],
+        }
+    }
+
+    pub(crate) fn add(&mut self, entry: &Entry, file: Option<&File>) -> Result<()> {
+        // An entry without data must also let the caller stop the work.
+        (self.on_progress)(0)?;
+        self.archive.begin(entry).at(self.destination)?;
+        if let (EntryKind::File { extents, .. }, Some(file)) = (&entry.kind, file) {
+            for extent in extents {
+                self.copy(file, *extent, &entry.path)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn finish(self) -> Result<W> {
+        self.archive.finish().at(self.destination)
     }
 
     /// Copies an extent. A file that has shrunk meanwhile is filled up with zeros.
