@@ -20,4 +20,7 @@ pub(super) struct ContainerOffer {
     /// The space that the container's own files take.
     pub(super) used_bytes: u64,
     pub(super) is_running: bool,
+    /// Whether the source can send the container's own files as changes to a replica.
+    #[serde(default)]
+    pub(super) has_replica: bool,
 }

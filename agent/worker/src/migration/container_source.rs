@@ -23,6 +23,7 @@ use crate::container::record::Record;
 use crate::container::{Containers, Root};
 use crate::error::AtPath as _;
 use crate::records::state_files::StateFiles;
+use crate::replica::container::send_changes;
 use crate::state::migration_journal::Journal;
 use crate::state::{LockMode, migration_journal as journal};
 use crate::worker::Worker;
@@ -57,11 +58,12 @@ pub(crate) fn send(
         storage: departure.storage.clone(),
         used_bytes: containers.used_bytes(spec)?,
         is_running: !containers.engine.require(&spec.instance_name())?.is_stopped(),
+        has_replica: departure.has_replica,
     };
     let own_checks = check(&containers, &record)?;
     link.send(&Message::ContainerOffer(offer.clone().into()));
-    let mut checks = match link.receive()? {
-        Message::Answer { checks, .. } => checks,
+    let (mut checks, uses_replica) = match link.receive()? {
+        Message::Answer { checks, reused, .. } => (checks, !reused.is_empty()),
         message => return Err(message.into_error()),
     };
     checks.checks.splice(0..0, own_checks);
@@ -73,7 +75,8 @@ pub(crate) fn send(
     let journal = first_journal(&offer, &departure.peer, MigrationPhase::Sending);
     let mut side = store_journal(worker, &ContainerHandover, &link, journal)?;
     drop(lock);
-    if let Err(cause) = transfer(&containers, &link, &offer) {
+    let replica_node = uses_replica.then_some(departure.peer.as_str());
+    if let Err(cause) = transfer(&containers, &link, &offer, replica_node) {
         return Err(abort(&link, &mut side, cause));
     }
     commit_and_report_downtime(worker, &link, &mut side, None)?;
@@ -124,8 +127,14 @@ fn check(containers: &Containers<'_>, record: &Record) -> Result<Vec<MigrationCh
     Ok(checks)
 }
 
-/// Sends the container, and waits for the target's vote.
-fn transfer(containers: &Containers<'_>, link: &Link, offer: &ContainerOffer) -> Result<()> {
+/// Sends the container, and waits for the target's vote. `replica_node` is the target's ID if that uses
+/// its replica.
+fn transfer(
+    containers: &Containers<'_>,
+    link: &Link,
+    offer: &ContainerOffer,
+    replica_node: Option<&str>,
+) -> Result<()> {
     let channel = &containers.worker.channel;
     let spec = &offer.spec;
     link.send(&Message::Start(StateFiles::default()));
@@ -145,8 +154,13 @@ fn transfer(containers: &Containers<'_>, link: &Link, offer: &ContainerOffer) ->
     }
     wait_until_listening(link)?;
     stop_and_lock(containers, spec)?;
-    channel.report(format_args!("sending the files of {}", spec.name));
-    send_tree(channel, containers.open_own_root(spec)?, &mut done, total)?;
+    if let Some(peer) = replica_node {
+        channel.report("sending the changes since the replica");
+        send_changes(containers, &mut containers.load(&spec.id)?, peer, &channel.open_stream()?)?;
+    } else {
+        channel.report(format_args!("sending the files of {}", spec.name));
+        send_tree(channel, containers.open_own_root(spec)?, &mut done, total)?;
+    }
 
     link.send(&Message::Complete { cookie: None, files: StateFiles::default() });
     expect_report(link.receive()?, MigrationPhase::Ready)?;

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 use std::os::unix::net::UnixStream;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use peerage_guest::vm::snapshot::SNAPSHOTS_MAX;
 use peerage_guest::vm::{CheckKind, MigrationChecks, MigrationPhase, printable};
-use peerage_vm::container::{ContainerHost as _, Plan, plan_arrival};
+use peerage_vm::container::{ContainerHost as _, ContainerSpec, Plan, plan_arrival};
 use peerage_vm::format::NEWEST_FORMAT;
 use peerage_vm::{Result, fail};
 use tracing::info;
@@ -16,18 +16,18 @@ use tracing::info;
 use super::container::ContainerHandover;
 use super::container_offer::ContainerOffer;
 use super::container_source::first_journal;
-use super::link::{Link, Message};
+use super::link::{Link, Message, request_stream};
 use super::side::Side;
 use super::target_transfer::{unexpected_message_error, vote_or_abort};
-use crate::channel::{Channel, cancelled};
+use crate::channel::Channel;
 use crate::container::record::{Record, staging_name};
 use crate::container::tree::Layout;
 use crate::container::{Containers, Root};
+use crate::replica::container::{ContainerReplica, ContainerReplicaRecord};
+use crate::state::LOCK_TIMEOUT;
 use crate::state::migration_journal::{self as journal, Journal};
 use crate::system::memory::free_memory;
 use crate::worker::Worker;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Takes the target's part from the offer on. `streams` yields the data connections.
 pub(super) fn receive(
@@ -39,10 +39,15 @@ pub(super) fn receive(
 ) -> Result<MigrationChecks> {
     let containers = Containers::new(worker)?;
     let (plan, checks) = plan_and_check(&containers, offer)?;
+    let uses_replica = offer.has_replica
+        && ContainerReplicaRecord::read(&worker.state, &offer.spec.id)
+            .is_ok_and(|record| record.is_some_and(|record| record.point.is_some()));
     link.send(&Message::Answer {
         newest_format: Some(NEWEST_FORMAT),
         takes_snapshots: true,
         lease_owner: None,
+        // The index of the container's only disk. The marks are compared with the changes.
+        reused: uses_replica.then(|| (0, String::new())).into_iter().collect(),
         checks: checks.clone(),
         copied: BTreeSet::new(),
         shared: BTreeSet::new(),
@@ -68,7 +73,8 @@ pub(super) fn receive(
     let mut side = Side::begin(worker, &ContainerHandover, link, journal)?;
     drop(lock);
 
-    let transferred = transfer(&containers, link, &record, streams);
+    let transferred =
+        transfer(&containers, link, &record, streams, uses_replica.then_some(&offer.spec));
     vote_or_abort(link, &mut side, transferred)?;
     Ok(checks)
 }
@@ -126,12 +132,14 @@ fn fit(containers: &Containers<'_>, offer: &ContainerOffer) -> Result<Plan> {
     Ok(plan)
 }
 
-/// Receives the container, and returns once all of it is on this host's storage.
+/// Receives the container, and returns once all of it is on this host's storage. With `replicated`, the
+/// source's spec, its own files come as changes to this host's replica.
 fn transfer(
     containers: &Containers<'_>,
     link: &Link,
     record: &Record,
     streams: &Receiver<UnixStream>,
+    replicated: Option<&ContainerSpec>,
 ) -> Result<()> {
     let channel = &containers.worker.channel;
     let spec = &record.spec;
@@ -145,7 +153,13 @@ fn transfer(
         root = containers.open_staging(spec)?;
         root.clear()?;
     }
-    receive_tree(channel, link, streams, &spec.name, &root)?;
+    if let Some(offered) = replicated {
+        let mut replica = ContainerReplica::lock(containers.worker, &spec.id, LOCK_TIMEOUT)?;
+        replica.receive(request_stream(channel, link, streams)?, offered.clone())?;
+        replica.unpack_into(&root)?;
+    } else {
+        receive_tree(channel, link, streams, &spec.name, &root)?;
+    }
     root.sync()?;
     match link.receive()? {
         Message::Complete { .. } => Ok(()),
@@ -162,13 +176,5 @@ fn receive_tree(
     root: &Root,
 ) -> Result<()> {
     info!(container = name, "receiving files");
-    link.send(&Message::Listening);
-    loop {
-        channel.check_cancelled()?;
-        match streams.recv_timeout(POLL_INTERVAL) {
-            Ok(stream) => return root.unpack(channel, name, stream, Layout::Plain),
-            Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => return Err(cancelled()),
-        }
-    }
+    root.unpack(channel, name, request_stream(channel, link, streams)?, Layout::Plain)
 }

@@ -13,8 +13,11 @@ use peerage_vm::spec::{Disk, VmSpec};
 use tracing::{info, warn};
 
 use super::side::Side;
+use crate::error::OrLog as _;
 use crate::ownership::{self, rbd_clients};
 use crate::records::state_files;
+use crate::replica;
+use crate::replica::ReplicaRecord;
 use crate::state::{LOCK_TIMEOUT, LockMode};
 use crate::storage::dependents;
 
@@ -55,6 +58,10 @@ impl Side<'_> {
     /// Deletes this side's volumes, its metadata on the storages, and the firmware and TPM state.
     fn delete_files(&self, spec: &VmSpec) -> Result<()> {
         let worker = self.worker;
+        // A copy that an operator discards may have run since the target got its state.
+        if !self.is_decided_by_operator {
+            replica::keep(worker, spec, &self.journal).or_log("cannot keep the copy as a replica");
+        }
         let skipped_disks = self.delete_marked_volumes(spec)?;
 
         if self.journal.state.phase.is_of_source() {
@@ -83,13 +90,17 @@ impl Side<'_> {
         dependents::release(spec, Some(&used_by_new_owner))
     }
 
-    /// Deletes this side's volumes of the copied disks. Returns the disks that it has skipped
+    /// Deletes this side's volumes of the copied disks, except a replica's. Returns the disks that it has skipped
     /// because they have no cleanup mark, which means that their volume is already deleted or was
     /// never created.
     fn delete_marked_volumes(&self, spec: &VmSpec) -> Result<Vec<Disk>> {
         let worker = self.worker;
         let mut skipped_disks = Vec::new();
+        let replica = ReplicaRecord::read(&worker.state, &spec.id)?.unwrap_or_default();
         for disk in self.copied_disks(spec) {
+            if replica.chains().any(|chain| chain.volume.id() == disk.volume_id()) {
+                continue;
+            }
             if !self.cleanup_mark(spec, disk).permits_deletion()? {
                 skipped_disks.push(disk.clone());
                 continue;

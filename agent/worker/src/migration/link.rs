@@ -3,7 +3,8 @@
 //! A worker is the process that migrates the VM on one host, and it talks only to that host's
 //! agent. It writes to the agent through a `Channel`, and reads the agent's input as frames.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread;
@@ -18,11 +19,9 @@ use peerage_vm::{Result, fail};
 use serde::{Deserialize, Serialize};
 
 use super::container_offer::ContainerOffer;
+use crate::channel::peer::{read_input, unexpected_message};
 use crate::channel::{Channel, cancelled};
 use crate::records::state_files::StateFiles;
-
-/// Maximum size of a message, in bytes. The largest has a VM's firmware variables.
-const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 /// How many messages are read ahead.
 const MESSAGES_MAX: usize = 8;
@@ -49,10 +48,14 @@ pub(super) enum Message {
         /// The target, as the lease record of a VM with failover will name it.
         #[serde(default)]
         lease_owner: Option<LeaseOwner>,
+        /// Those of `copied` for which the target uses its replica, each with the mark that this is at.
+        #[serde(default)]
+        reused: BTreeMap<u8, String>,
     },
     /// The source begins the transfer, with the VM's UEFI variables, TPM state and cloud-init disk.
     Start(StateFiles),
-    /// The target waits for the next snapshot, or else for the next disk that is not in use.
+    /// The target waits for the next snapshot, or else for the next disk that is not in use, or else for
+    /// the changes since its replica.
     Listening,
     /// The UEFI variables and the TPM state of the offer's next snapshot.
     Snapshot(StateFiles),
@@ -126,7 +129,25 @@ impl Message {
                 VmErrorKind::Failed.error("the other node has given the migration up")
             }
             Self::Cancel => cancelled(),
-            _ => unexpected(),
+            _ => unexpected_message(),
+        }
+    }
+}
+
+/// Asks the source for a data connection, which `streams` yields.
+pub(super) fn request_stream(
+    channel: &Channel,
+    link: &Link,
+    streams: &Receiver<UnixStream>,
+) -> Result<UnixStream> {
+    const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+    link.send(&Message::Listening);
+    loop {
+        channel.check_cancelled()?;
+        match streams.recv_timeout(POLL_INTERVAL) {
+            Err(RecvTimeoutError::Timeout) => {}
+            stream => return stream.map_err(|_| cancelled()),
         }
     }
 }
@@ -140,7 +161,9 @@ fn forward_messages(
 ) {
     while let Some(input) = read_input(frames) {
         let message = match input {
-            MigrationInput::Peer(text) => serde_json::from_str(&text).map_err(|_| unexpected()),
+            MigrationInput::Peer(text) => {
+                serde_json::from_str(&text).map_err(|_| unexpected_message())
+            }
             MigrationInput::Cancel => Ok(Message::Cancel),
             MigrationInput::Connect(kind) => {
                 connect(kind);
@@ -164,27 +187,4 @@ fn ends_transfer(message: &Result<Message>) -> bool {
         message,
         Message::Cancel | Message::Failed(_) | Message::Report(Some(MigrationPhase::Aborting))
     )
-}
-
-fn unexpected() -> VmError {
-    VmErrorKind::Failed.error(
-        "the other node has sent an unexpected message: upgrade both nodes to the same version",
-    )
-}
-
-/// Joins the frames up to the next empty frame, and parses them. Returns `None` if the agent's
-/// input has ended, or is too long or invalid.
-fn read_input(frames: &Receiver<Vec<u8>>) -> Option<MigrationInput> {
-    let mut bytes = Vec::new();
-    loop {
-        let frame = frames.recv().ok()?;
-        if frame.is_empty() {
-            break;
-        }
-        bytes.extend(frame);
-        if bytes.len() > MESSAGE_BYTES_MAX {
-            return None;
-        }
-    }
-    serde_json::from_slice(&bytes).ok()
 }

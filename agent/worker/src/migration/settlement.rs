@@ -69,7 +69,9 @@ pub(crate) fn settle(
     worker.state.sync()?;
     let Some(journal) = journal else { return Ok(None) };
 
-    Sockets::new(worker, id, &migration.name).remove_dir();
+    let sockets = Sockets::new(worker, id, &migration.name);
+    sockets.remove_dir();
+    sockets.for_changes().remove_dir();
     let mut side = Side::from_stored(worker, actions_for(&migration.vm), journal);
     let result = side.recover_and_apply(input);
     let problem = result.err().map(|error| error.message);

@@ -11,7 +11,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use peerage_guest::vm::{CheckKind, MigrationChecks, MigrationPhase, VmEvent};
+use peerage_guest::vm::{CheckKind, DataChannel, MigrationChecks, MigrationPhase, VmEvent};
 use peerage_inventory::Kind;
 use peerage_vm::failover::LeaseOwner;
 use peerage_vm::format::NEWEST_FORMAT;
@@ -25,15 +25,16 @@ use super::lease::{check_arrival, join_for_arrival};
 use super::link::{Link, Message};
 use super::side::Side;
 use super::target_host::TargetHost;
-use super::target_transfer::{Transfer, abort, vote_or_abort, write_record};
+use super::target_transfer::{ReplicaReuse, Transfer, abort, vote_or_abort, write_record};
 use super::vm::VmHandover;
 use crate::export::sockets::Sockets;
 use crate::new_guest::lock_names;
 use crate::operations::create::check_room;
 use crate::ownership::local::LocalOwnership;
 use crate::records::state_files;
+use crate::replica::{Replica, ReplicaRecord};
 use crate::state::migration_journal::Journal;
-use crate::state::{LOCK_TIMEOUT, LockMode, migration_journal as journal};
+use crate::state::{LOCK_TIMEOUT, LockMode, REPLICA, migration_journal as journal};
 use crate::worker::Worker;
 
 /// Takes the target's part in a migration from the node `peer`. `frames` is the agent's input.
@@ -47,16 +48,17 @@ pub(crate) fn receive(
     // The link's thread needs the paths of the data sockets, which are not known until later.
     let sockets_cell = Arc::new(OnceLock::<Sockets>::new());
     let streams_cell = Arc::new(OnceLock::new());
+    let (sender, streams) = sync_channel(1);
     let link = start_link(worker, frames, sockets_cell.clone(), streams_cell.clone());
 
     match link.receive()? {
         // The UUID chooses the back end of all later requests, so it must be of the offered kind.
         Message::Offer(offer) if offer.spec.id.kind() == Kind::Vm => {
-            receive_vm(worker, &link, peer, &offer, &sockets_cell)
+            streams_cell.get_or_init(|| (DataChannel::Changes, sender));
+            receive_vm(worker, &link, peer, &offer, &sockets_cell, &streams)
         }
         Message::ContainerOffer(offer) => {
-            let (sender, streams) = sync_channel(1);
-            streams_cell.get_or_init(|| sender);
+            streams_cell.get_or_init(|| (DataChannel::Copy, sender));
             container_target::receive(worker, &link, peer, &offer, &streams)
         }
         message => Err(message.into_error()),
@@ -69,18 +71,30 @@ fn receive_vm(
     peer: &str,
     offer: &Offer,
     sockets_cell: &OnceLock<Sockets>,
+    streams: &Receiver<UnixStream>,
 ) -> Result<MigrationChecks> {
     // Check the offer, and wait for the source to start or to decline.
     worker.policy.check_vms_allowed()?;
-    let host = TargetHost::new(worker, offer)?;
+    let id = &offer.spec.id;
+    let mut replica = None;
+    if !worker.context.is_dry_run && worker.state.has(id, REPLICA)? {
+        replica = Some(Replica::open(worker, id, LOCK_TIMEOUT)?);
+    }
+    let host = TargetHost::new(
+        worker,
+        offer,
+        &ReplicaRecord::read(&worker.state, id)?.unwrap_or_default(),
+    )?;
     let mut arrival = plan_and_check(worker, &host, offer);
     let lease_owner = check_failover(worker, offer, &mut arrival);
     let shared = shared_storages(&host, &offer.spec);
     let checks = arrival.checks.clone();
+    let reused = host.reused_disks(&arrival.spec);
     link.send(&Message::Answer {
         newest_format: Some(NEWEST_FORMAT),
         takes_snapshots: true,
         lease_owner,
+        reused: reused.clone(),
         checks: checks.clone(),
         copied: arrival.copied.clone(),
         shared: shared.clone(),
@@ -122,7 +136,12 @@ fn receive_vm(
     // Receive the disks and the memory.
     let sockets = sockets_cell.get_or_init(|| Sockets::new(worker, &offer.id, &arrival.spec.name));
     let transfer = Transfer::new(worker, link, offer, arrival, sockets, qemu_user);
-    let transferred = transfer.run(&side, &initial_files);
+    let reuse = replica.map(|replica| ReplicaReuse {
+        replica,
+        disks: reused.into_keys().collect(),
+        streams,
+    });
+    let transferred = transfer.run(&side, &initial_files, reuse);
     vote_or_abort(link, &mut side, transferred)?;
     Ok(checks)
 }
@@ -191,16 +210,16 @@ impl Reservation {
 ///
 /// The link's thread also serves this host's agent, which asks for a connection to the local QEMU
 /// or qemu-nbd for each data stream. A reply without a socket means that there is no connection.
-/// For a container, the worker itself reads the streams, which it gets through `streams_cell`.
+/// The worker itself reads the streams of the kind in `streams_cell`, which it gets through that.
 fn start_link(
     worker: &Worker,
     frames: Receiver<Vec<u8>>,
     sockets_cell: Arc<OnceLock<Sockets>>,
-    streams_cell: Arc<OnceLock<SyncSender<UnixStream>>>,
+    streams_cell: Arc<OnceLock<(DataChannel, SyncSender<UnixStream>)>>,
 ) -> Link {
     let channel = worker.channel.clone();
     Link::start(&worker.channel, frames, move |kind| {
-        if let Some(streams) = streams_cell.get()
+        if let Some((_, streams)) = streams_cell.get().filter(|(own_kind, _)| *own_kind == kind)
             && let Ok(stream) = channel.open_stream()
         {
             // A connection that nobody expects is closed.

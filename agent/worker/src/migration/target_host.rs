@@ -2,14 +2,17 @@
 //!
 //! The checks are in `peerage_vm::migration`, which does no I/O and asks through `ArrivalHost`.
 
+use std::collections::BTreeMap;
+
 use peerage_guest::vm::{ByteSize, MigrationPhase, StorageUse, VmId};
 use peerage_vm::Result;
 use peerage_vm::host::capabilities::QemuUser;
 use peerage_vm::migration::{ArrivalHost, Capacity, Offer};
 use peerage_vm::plan::PlanHost;
-use peerage_vm::spec::{Chain, Volume};
+use peerage_vm::spec::{Chain, VmSpec, Volume};
 
 use crate::host::Host;
+use crate::replica::ReplicaRecord;
 use crate::state::migration_journal as journal;
 use crate::storage::{locations, probes};
 use crate::system::bridges::has_uplink;
@@ -22,18 +25,43 @@ pub(crate) struct TargetHost<'a> {
     offer: &'a Offer,
     qemu_version: u64,
     free_memory: ByteSize,
+    /// The volumes of this host's replica that can be brought up to date, each with its mark.
+    reusable: BTreeMap<u8, (Chain, String)>,
 }
 
 impl<'a> TargetHost<'a> {
-    pub(super) fn new(worker: &'a Worker, offer: &'a Offer) -> Result<Self> {
-        let host = Self::without_source(worker, offer)?;
-        Ok(Self { qemu_version: worker.hypervisor.migration().qemu_version()?, ..host })
+    pub(super) fn new(
+        worker: &'a Worker,
+        offer: &'a Offer,
+        replica: &ReplicaRecord,
+    ) -> Result<Self> {
+        let mut host = Self::without_source(worker, offer)?;
+        host.qemu_version = worker.hypervisor.migration().qemu_version()?;
+        host.reusable = replica.find_reusable(&offer.spec, offer.running.as_ref(), &offer.marks);
+        host.host.avoid(replica.chains().map(|chain| chain.volume.id()));
+        Ok(host)
+    }
+
+    /// Returns the mark of each disk that has the volume of the replica.
+    pub(super) fn reused_disks(&self, spec: &VmSpec) -> BTreeMap<u8, String> {
+        let mut reused = BTreeMap::new();
+        for (index, (chain, mark)) in &self.reusable {
+            reused.extend(spec.disk_on(&chain.volume.id()).map(|_| (*index, mark.clone())));
+        }
+        reused
     }
 
     /// Returns the facts for a takeover, which compares no versions.
     pub(crate) fn without_source(worker: &'a Worker, offer: &'a Offer) -> Result<Self> {
         let free_memory = unreserved_memory(worker)?;
-        Ok(Self { worker, host: Host::new(worker)?, offer, qemu_version: 0, free_memory })
+        Ok(Self {
+            worker,
+            host: Host::new(worker)?,
+            offer,
+            qemu_version: 0,
+            free_memory,
+            reusable: BTreeMap::new(),
+        })
     }
 
     pub(crate) fn qemu_user(&self) -> QemuUser {
@@ -101,6 +129,10 @@ impl ArrivalHost for TargetHost<'_> {
         let driver = self.worker.driver(&chain.volume);
         driver.open(chain)?;
         driver.check_locks()
+    }
+
+    fn replica_of(&self, index: u8) -> Option<Chain> {
+        self.reusable.get(&index).map(|(chain, _)| chain.clone())
     }
 
     fn capacity(&self, volume: &Volume) -> Result<Capacity> {

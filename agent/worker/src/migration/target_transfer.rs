@@ -5,9 +5,13 @@
 //! (source) and Finish (target). Each phase returns a cookie, an XML document for the next phase.
 
 use std::collections::BTreeSet;
+use std::os::unix::net::UnixStream;
+use std::sync::mpsc::Receiver;
 
 use peerage_engines::{MigrationParameters, RunState};
-use peerage_guest::vm::{DataChannel, HandoverInput, MigrationPhase, VmError, VmErrorKind};
+use peerage_guest::vm::{
+    DataChannel, HandoverInput, ImageFormat, MigrationPhase, VmError, VmErrorKind,
+};
 use peerage_vm::Result;
 use peerage_vm::host::capabilities::QemuUser;
 use peerage_vm::migration::{Arrival, Offer, advance, sanitize_cookie};
@@ -15,18 +19,31 @@ use peerage_vm::plan::Fill;
 use peerage_vm::spec::{Disk, VmSpec};
 use tracing::{info, warn};
 
-use super::link::{Link, Message};
+use super::link::{Link, Message, request_stream};
 use super::side::Side;
 use super::snapshots;
 use super::source::transfer::idle_disks;
+use crate::error::OrLog as _;
 use crate::export::sockets::Sockets;
 use crate::image_tool::{CacheMode, Layer};
 use crate::records::state_files::StateFiles;
+use crate::replica::Replica;
+use crate::replica::tracking::reverse_bitmap;
 use crate::state::Record;
+use crate::storage::disk_metadata::{BitmapSupport, DiskEditor};
 use crate::storage::qemu_img::QemuImg;
-use crate::storage::{volumes, whole_file};
+use crate::storage::{direct_io, volumes, whole_file};
 use crate::transaction::{define, define_keeping_seed};
 use crate::worker::Worker;
+
+/// This host's replica of the VM, under its lock.
+pub(super) struct ReplicaReuse<'a> {
+    pub(super) replica: Replica<'a>,
+    /// The indexes of the disks that get its volumes.
+    pub(super) disks: BTreeSet<u8>,
+    /// Yields the data connection with the changes.
+    pub(super) streams: &'a Receiver<UnixStream>,
+}
 
 /// What the target needs to receive one VM.
 pub(super) struct Transfer<'a> {
@@ -41,6 +58,7 @@ pub(super) struct Transfer<'a> {
     running_spec: Option<VmSpec>,
     /// The indexes of the disks that need a new volume on this host.
     disks_to_copy: BTreeSet<u8>,
+    reuse: Option<ReplicaReuse<'a>>,
     sockets: &'a Sockets,
     qemu_user: QemuUser,
     /// The arguments for Finish. They are set only between Prepare and Finish.
@@ -63,6 +81,7 @@ impl<'a> Transfer<'a> {
             spec: arrival.spec,
             running_spec: arrival.running,
             disks_to_copy: arrival.copied,
+            reuse: None,
             sockets,
             qemu_user,
             finish_parameters: None,
@@ -71,7 +90,15 @@ impl<'a> Transfer<'a> {
 
     /// Receives the VM, and then cleans up, even after a failure. `side` is this host's state of
     /// the migration. `initial_files` has the VM's UEFI variables, TPM state and cloud-init disk.
-    pub(super) fn run(mut self, side: &Side<'_>, initial_files: &StateFiles) -> Result<()> {
+    pub(super) fn run(
+        mut self,
+        side: &Side<'_>,
+        initial_files: &StateFiles,
+        reuse: Option<ReplicaReuse<'a>>,
+    ) -> Result<()> {
+        self.reuse = reuse.filter(|reuse| !reuse.disks.is_empty());
+        self.disks_to_copy
+            .retain(|index| self.reuse.as_ref().is_none_or(|reuse| !reuse.disks.contains(index)));
         let result = self.receive_vm(side, initial_files);
         self.cancel_unfinished_migration();
         self.sockets.remove_dir();
@@ -88,15 +115,38 @@ impl<'a> Transfer<'a> {
         self.link.send(&Message::Report(Some(MigrationPhase::Receiving)));
         snapshots::receive(self.worker, self.link, self.offer, &self.spec)?;
 
+        self.start_reverse_bitmaps(side, BitmapSupport::Persistent);
         self.sockets.create_dir()?;
         for disk in idle_disks(&self.spec, self.running_spec.as_ref(), &self.disks_to_copy) {
             self.receive_idle_disk(disk)?;
         }
 
         if let Some(running_spec) = self.running_spec.clone() {
-            self.receive_running_vm(&running_spec)
+            self.receive_running_vm(&running_spec)?;
+            self.start_reverse_bitmaps(side, BitmapSupport::Transient);
+            Ok(())
         } else {
             self.complete_stopped_vm()
+        }
+    }
+
+    /// Starts the bitmaps by which the source's copy goes on as a replica. One in an image must precede the
+    /// QEMU that receives the VM, and a transient one can only follow it. Without them, a round compares the disks.
+    fn start_reverse_bitmaps(&self, side: &Side<'_>, support: BitmapSupport) {
+        let Some(reuse) = self.reuse.as_ref().filter(|_| self.offer.becomes_replica) else {
+            return;
+        };
+        let name = reverse_bitmap(&side.journal.state.peer, &self.offer.id);
+        let mut disks: Vec<&Disk> =
+            self.spec.disks.iter().filter(|disk| reuse.disks.contains(&disk.index)).collect();
+        disks.retain(|disk| {
+            (disk.chain.format == ImageFormat::Qcow2) == (support == BitmapSupport::Persistent)
+        });
+        for disk in disks {
+            let editor = DiskEditor::new(self.worker, &self.spec.id);
+            editor
+                .and_then(|editor| editor.add_bitmap(disk, &name))
+                .or_log("cannot start a dirty bitmap");
         }
     }
 
@@ -120,6 +170,12 @@ impl<'a> Transfer<'a> {
             if self.disks_to_copy.contains(&disk.index) {
                 images_to_sync.extend(volumes::open(self.worker, &disk.chain)?);
             }
+        }
+
+        if let Some(ReplicaReuse { replica, disks, streams }) = &mut self.reuse
+            && disks.iter().any(|index| running_spec.has_attached_disk(*index))
+        {
+            replica.receive_live(&request_stream(&self.worker.channel, self.link, streams)?)?;
         }
 
         // The two QEMUs transfer the data while this waits.
@@ -190,6 +246,8 @@ impl<'a> Transfer<'a> {
         for disk in &mut self.spec.disks {
             if self.disks_to_copy.contains(&disk.index) {
                 volumes::create(self.worker, disk, &Fill::Empty, self.qemu_user)?;
+            } else if self.reuse.as_ref().is_some_and(|reuse| reuse.disks.contains(&disk.index)) {
+                disk.is_direct = direct_io::is_safe(self.worker, &disk.chain);
             }
         }
 

@@ -6,6 +6,9 @@ use peerage_vm::migration::Action;
 use tracing::warn;
 
 use super::side::{HandoverActions, Side};
+use crate::error::OrLog as _;
+use crate::replica;
+use crate::replica::live::stop_tracking;
 use crate::transaction::define;
 
 pub(crate) struct VmHandover;
@@ -17,6 +20,9 @@ impl HandoverActions for VmHandover {
         match action {
             Action::Restore => {
                 side.restore_vm()?;
+                if let Some(spec) = side.read_spec()?.filter(|_| side.journal.uses_replica) {
+                    stop_tracking(side.worker, &spec)?;
+                }
                 side.remove_cleanup_marks();
             }
             Action::Stop => {
@@ -26,6 +32,9 @@ impl HandoverActions for VmHandover {
             Action::Resume => side.try_resume_vm(),
             Action::Activate => {
                 side.activate_vm()?;
+                // `Replica::open` also notices that the VM has taken a volume.
+                replica::end(side.worker, side.vm())
+                    .or_log("cannot delete the rest of the replica");
                 side.remove_cleanup_marks();
             }
             Action::Delete => side.delete_local_copy()?,

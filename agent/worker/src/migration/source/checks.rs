@@ -1,7 +1,6 @@
 //! The checks that the source makes before a migration, and in a dry run. They change nothing.
 
 use std::collections::BTreeSet;
-use std::fs;
 
 use peerage_engines::RunState;
 use peerage_guest::vm::{CheckKind, MigrationCheck, VmErrorKind, VmId};
@@ -10,7 +9,7 @@ use peerage_vm::spec::{VmSpec, Volume};
 use peerage_vm::{Result, fail};
 use serde_json::json;
 
-use crate::libvirt::qemu_pid;
+use crate::libvirt::may_have_arrived_by_migration;
 use crate::ownership;
 use crate::records::snapshot_records::{is_in_a_snapshot, libvirt_snapshots};
 use crate::state::SEED;
@@ -169,14 +168,6 @@ fn check_disks_are_active(vm: &Vm) -> Result<()> {
         );
     }
     Ok(())
-}
-
-/// Returns whether a VM's QEMU was started to receive a migration, or `true` if that is unknown.
-fn may_have_arrived_by_migration(name: &str) -> bool {
-    let Some(pid) = qemu_pid(name) else { return true };
-    let path = format!("/proc/{}/cmdline", pid.as_raw_nonzero());
-    let Ok(command_line) = fs::read(path) else { return true };
-    command_line.split(|byte| *byte == 0).any(|argument| argument == b"-incoming")
 }
 
 /// Checks that the source may delete its volumes once they have been copied: no snapshot is lost,

@@ -27,17 +27,20 @@ use super::link::{Link, Message};
 use super::side::{HandoverActions, Side};
 use super::snapshots;
 use super::vm::VmHandover;
+use crate::channel::peer::unexpected_message;
 use crate::error::interrupted;
 use crate::export::sockets::Sockets;
 use crate::host::Host;
 use crate::ownership::local::LocalOwnership;
-use crate::state::migration_journal::Journal;
+use crate::replica;
+use crate::replica::tracking::current_marks;
+use crate::state::migration_journal::{FutureReplica, Journal};
 use crate::state::{LOCK_TIMEOUT, LockMode, migration_journal as journal};
 use crate::storage::probes::Probes;
 use crate::storage::{files, volumes};
 use crate::vm::Vm;
 use crate::vm_lock::lock_vm;
-use crate::worker::Worker;
+use crate::worker::{Worker, now_ms};
 
 /// Checks a migration and, unless it is a dry run or a check fails, carries it out. `departure` is
 /// the request, and `frames` is the input from this host's agent. Returns the checks' results.
@@ -49,6 +52,7 @@ pub(crate) fn send(
     let _worker_lock = journal::lock_as_worker(&worker.state)?;
     // Only the target's agent asks its worker for data connections.
     let link = Link::start(&worker.channel, frames, |_data_channel| {});
+    replica::end_if_taken(worker, &departure.vm)?;
     let (vm, vm_lock) = lock_vm(worker, &departure.vm, LockMode::Shared)?;
     // The lock keeps the VM from starting, which a dry run must not do for long.
     let vm_lock = if worker.context.is_dry_run {
@@ -58,7 +62,7 @@ pub(crate) fn send(
         Some(vm_lock)
     };
 
-    let Plan { offer, checks, disks_to_copy, shared_storages, lease_owner } =
+    let Plan { offer, checks, disks_to_copy, shared_storages, lease_owner, reused } =
         negotiate(worker, &link, &vm, departure)?;
     if !accept_or_decline(worker, &link, &checks) {
         return Ok(checks);
@@ -69,6 +73,8 @@ pub(crate) fn send(
     worker.system.install_hook(&worker.state)?;
     let _migration_lock = journal::lock(&worker.state, &offer.id, Duration::ZERO)?;
     let journal = Journal {
+        uses_replica: !reused.is_empty(),
+        future_replica: plan_replica(worker, &offer, departure),
         copied: disks_to_copy,
         shared: shared_storages,
         was_running: offer.running.is_some() && !offer.is_paused,
@@ -85,9 +91,17 @@ pub(crate) fn send(
 
     let domain_name = vm.domain_name();
     let sockets = Sockets::new(worker, &offer.id, domain_name);
-    let transfer = Transfer { worker, link: &link, offer: &offer, sockets: &sockets, domain_name };
+    let transfer = Transfer {
+        worker,
+        link: &link,
+        offer: &offer,
+        sockets: &sockets,
+        domain_name,
+        reused: &reused,
+    };
     let mut transfer_result = transfer.run(&mut side);
     sockets.remove_dir();
+    sockets.for_changes().remove_dir();
     // For a VM with failover, offering the lease is the commit. It can take effect despite an error.
     if transfer_result.is_ok()
         && let Err(cause) = side.offer_lease(lease_owner.as_ref())
@@ -116,6 +130,21 @@ struct Plan {
     shared_storages: BTreeSet<String>,
     /// The target, if the VM has failover.
     lease_owner: Option<LeaseOwner>,
+    /// The disks for which the target uses its replica, each with the mark that this is at.
+    reused: BTreeMap<u8, String>,
+}
+
+/// Returns the replica that this host's copy becomes, if it is to be one.
+fn plan_replica(worker: &Worker, offer: &Offer, departure: &Departure) -> Option<FutureReplica> {
+    let disks =
+        offer.spec.disks.iter().filter(|disk| replica::can_keep(worker, &offer.spec.id, disk));
+    let disks =
+        disks.map(|disk| disk.index).filter(|index| !offer.file_lengths.contains_key(index));
+    Some(FutureReplica {
+        disks: disks.collect(),
+        every_s: departure.replica_every_s?,
+        time_ms: now_ms(),
+    })
 }
 
 /// Checks the VM on this host, offers it to the target, and waits for the target's answer.
@@ -133,19 +162,26 @@ fn negotiate(worker: &Worker, link: &Link, vm: &Vm, departure: &Departure) -> Re
         copied: disks_to_copy,
         shared: shared_storages,
         lease_owner,
+        reused,
         ..
     } = answer
     else {
         return Err(answer.into_error());
     };
     drop(probes);
+    if !reused
+        .iter()
+        .all(|(index, mark)| offer.marks.get(index).is_some_and(|marks| marks.contains(mark)))
+    {
+        return Err(unexpected_message());
+    }
 
     if let Err(why) = check_disks_can_be_deleted(worker, &offer.spec, &disks_to_copy) {
         results.push(CheckKind::LinkedClones.failed_with(&why));
     }
     results.extend(target_checks.checks);
     let checks = MigrationChecks { checks: results, free_memory: target_checks.free_memory };
-    Ok(Plan { offer, checks, disks_to_copy, shared_storages, lease_owner })
+    Ok(Plan { offer, checks, disks_to_copy, shared_storages, lease_owner, reused })
 }
 
 /// Returns whether the migration goes ahead. If so, shows the warnings of its checks. Otherwise
@@ -219,6 +255,11 @@ fn build_offer(worker: &Worker, vm: &Vm, departure: &Departure) -> Result<Offer>
     let capabilities = Host::new(worker)?.capabilities;
 
     let local = LocalOwnership::read(&worker.state, &spec.id)?;
+    let marks = if departure.has_replica {
+        current_marks(worker, &spec, &departure.peer)?
+    } else {
+        BTreeMap::new()
+    };
     let mut offer = Offer {
         id: VmId::from_random(rand::random()),
         is_paused: run_state != RunState::Running,
@@ -234,6 +275,8 @@ fn build_offer(worker: &Worker, vm: &Vm, departure: &Departure) -> Result<Offer>
         snapshots: Vec::new(),
         current_snapshot: None,
         file_lengths: BTreeMap::new(),
+        marks,
+        becomes_replica: departure.replica_every_s.is_some(),
         running,
         spec,
     };

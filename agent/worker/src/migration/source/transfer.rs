@@ -4,7 +4,7 @@
 //! running VM with its other disks, in the phases Begin (source), Prepare (target), Perform
 //! (source) and Finish (target). Each phase returns a cookie, an XML document for the next phase.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
@@ -26,6 +26,7 @@ use crate::migration::side::Side;
 use crate::migration::{monitor, snapshots};
 use crate::records::staged_snapshots;
 use crate::records::state_files::SentFiles;
+use crate::replica::live::LiveCopy;
 use crate::storage::qemu_img::QemuImg;
 use crate::storage::{volumes, whole_file};
 use crate::worker::Worker;
@@ -40,6 +41,8 @@ pub(crate) struct Transfer<'a> {
     pub(crate) sockets: &'a Sockets,
     /// The VM's name in this host's libvirt. The target's domain gets the VM's own name.
     pub(crate) domain_name: &'a str,
+    /// The disks for which the target uses its replica, each with the mark that this is at.
+    pub(crate) reused: &'a BTreeMap<u8, String>,
 }
 
 /// The result of libvirt's Perform phase.
@@ -60,7 +63,8 @@ impl Transfer<'_> {
         // This is the hardware that the VM runs with now, or `None` if the VM is stopped.
         let running_spec = self.offer.running.as_ref().map(|running| self.as_domain(running));
         let running_spec = running_spec.as_ref();
-        let disks_to_copy = side.journal.copied.clone();
+        let mut disks_to_copy = side.journal.copied.clone();
+        disks_to_copy.retain(|index| !self.reused.contains_key(index));
 
         // These markers on the storages allow this host to delete its volumes after the commit.
         side.write_cleanup_marks(spec)?;
@@ -89,7 +93,7 @@ impl Transfer<'_> {
             self.listen_for_qemu()?;
             // libvirt refuses to migrate a VM with snapshots. An abort gives their records back.
             staged_snapshots::withdraw(self.worker, &spec.id)?;
-            let outcome = self.migrate_live(&parameters)?;
+            let outcome = self.migrate_live(&parameters, running_spec)?;
             cookie = Some(outcome.cookie);
             paused_at = outcome.paused_at;
             // The commit needs these for Confirm, the libvirt call that ends this host's QEMU.
@@ -118,7 +122,11 @@ impl Transfer<'_> {
     }
 
     /// Runs libvirt's Begin and Perform phases. The target runs Prepare between them.
-    fn migrate_live(&self, parameters: &MigrationParameters) -> Result<PerformOutcome> {
+    fn migrate_live(
+        &self,
+        parameters: &MigrationParameters,
+        running_spec: &VmSpec,
+    ) -> Result<PerformOutcome> {
         let offer = self.offer;
         let channel = &self.worker.channel;
         let libvirt = self.worker.hypervisor.migration();
@@ -147,21 +155,49 @@ impl Transfer<'_> {
             channel.report("sending the disks and then the memory of the running VM");
         }
         let initial_state = if offer.is_paused { GuestState::Paused } else { GuestState::Running };
-        let (cookie, ended_at) =
-            monitor::run_monitored(channel, &offer.spec.id, initial_state, || {
+        let perform = || {
+            let performed = monitor::run_monitored(channel, &offer.spec.id, initial_state, || {
                 let cookie = libvirt.perform_migration(parameters, &prepare_cookie)?;
                 Ok((cookie, Instant::now()))
             })?;
-        // Perform leaves the VM paused.
-        if initial_state == GuestState::Running {
-            channel.send(&VmEvent::Paused);
-        }
+            // Perform leaves the VM paused.
+            if initial_state == GuestState::Running {
+                channel.send(&VmEvent::Paused);
+            }
+            Ok(performed)
+        };
+        let (cookie, ended_at) = match self.begin_live_copy(running_spec)? {
+            Some(copy) => copy.run_during(self.worker.hypervisor.as_ref(), perform)?,
+            None => perform()?,
+        };
 
         let paused_at = match downtime_ms(&cookie) {
             Some(paused_ms) => ended_at.checked_sub(Duration::from_millis(paused_ms)),
             None => None,
         };
         Ok(PerformOutcome { cookie, paused_at })
+    }
+
+    /// Begins to copy the changes to the open disks of which the target has a replica, if there are any.
+    fn begin_live_copy(&self, running_spec: &VmSpec) -> Result<Option<LiveCopy>> {
+        let mut bases = self.reused.clone();
+        bases.retain(|index, _| running_spec.has_attached_disk(*index));
+        if bases.is_empty() {
+            return Ok(None);
+        }
+        match self.link.receive()? {
+            Message::Listening => {}
+            message => return Err(message.into_error()),
+        }
+        let qemu_user = Host::new(self.worker)?.capabilities.qemu_user;
+        LiveCopy::begin(
+            self.worker,
+            &self.offer.spec,
+            &bases,
+            self.sockets.for_changes(),
+            qemu_user,
+        )
+        .map(Some)
     }
 
     /// Waits while the target syncs its disks. Only a live migration has a timeout here, because
