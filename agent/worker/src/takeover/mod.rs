@@ -13,7 +13,9 @@
 //! new names follow from the recorded spec. After the commit, a recovery finishes it.
 
 mod activity;
+pub(crate) mod container;
 mod disks;
+pub(crate) mod replica;
 pub(crate) mod scan;
 mod snapshots;
 
@@ -31,7 +33,7 @@ use tracing::info;
 
 use self::disks::FoundDisks;
 use self::snapshots::PlannedSnapshots;
-use crate::error::{cleanup_failed, interrupted};
+use crate::error::{OrLog as _, cleanup_failed, interrupted};
 use crate::lease::mark_host_as_user;
 use crate::migration::TargetHost;
 use crate::new_guest::lock_names;
@@ -329,5 +331,7 @@ pub(crate) fn commit(
     info!(vm = %id, generation, "takeover committed");
 
     // Step 5: define the domain.
-    settle(worker, id).and_then(|()| intent::finish(worker, id)).map_err(cleanup_failed)
+    settle(worker, id).and_then(|()| intent::finish(worker, id)).map_err(cleanup_failed)?;
+    crate::replica::end(worker, id).or_log("cannot delete this node's replica of the VM");
+    Ok(())
 }

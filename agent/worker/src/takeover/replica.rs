@@ -1,0 +1,130 @@
+//! Takes over the VM of a dead host from this host's replica, whose volumes become the VM's.
+//!
+//! The write of the VM's record is the commit. A crash before it leaves the replica, and a recovery finishes
+//! the rest.
+
+use std::time::Duration;
+
+use peerage_guest::vm::{TakeoverOptions, VmDetails, VmError, VmErrorKind, VmId};
+use peerage_vm::host::capabilities::QemuUser;
+use peerage_vm::migration::{Offer, plan_takeover};
+use peerage_vm::spec::VmSpec;
+use peerage_vm::{Result, fail};
+use tracing::info;
+
+use super::check_no_conflict;
+use crate::error::{cleanup_failed, interrupted};
+use crate::migration::TargetHost;
+use crate::new_guest::lock_names;
+use crate::ownership::local::LocalOwnership;
+use crate::records::state_files::StateFiles;
+use crate::replica::{Replica, ReplicaRecord};
+use crate::state::{LOCK_TIMEOUT, LockMode, Record, TOMBSTONE};
+use crate::storage::{direct_io, volumes};
+use crate::transaction::settle;
+use crate::vm::{Vm, spec_details};
+use crate::worker::Worker;
+
+/// A round of the dead host keeps the replica locked until its connection times out.
+pub(super) const REPLICA_LOCK_TIMEOUT: Duration = Duration::from_secs(90);
+
+pub(crate) fn promote(worker: &Worker, id: &VmId, options: &TakeoverOptions) -> Result<VmDetails> {
+    if worker.context.is_dry_run {
+        let plan = make_plan(
+            worker,
+            id,
+            &ReplicaRecord::read(&worker.state, id)?.unwrap_or_default(),
+            options,
+        )?;
+        return spec_details(&plan.spec, plan.warnings, None);
+    }
+
+    let mut replica = Replica::open(worker, id, REPLICA_LOCK_TIMEOUT)?;
+    let Plan { spec, firmware, qemu_user, warnings } =
+        make_plan(worker, id, &replica.record, options)?;
+    worker.channel.warn_all(&warnings);
+
+    let state = &worker.state;
+    worker.system.install_hook(state)?;
+    let names_lock = lock_names(worker)?;
+    let vm_lock = state.lock(id, LockMode::Exclusive, LOCK_TIMEOUT)?;
+    check_no_conflict(worker, &spec)?;
+    worker.channel.check_cancelled()?;
+    LocalOwnership { generation: 1, stores_secrets: true }.write(state, id)?;
+    state.remove_file(id, TOMBSTONE)?;
+    firmware.replace_firmware(worker, &spec)?;
+    // With the same spec as the old and the new one, `settle` deletes nothing.
+    state
+        .write(id, &Record::committed(qemu_user, Some(spec.clone()), spec.clone()))
+        .map_err(interrupted)?;
+    drop(names_lock);
+    info!(vm = %id, "the replica was promoted");
+
+    settle(worker, id).and_then(|()| replica.discard()).map_err(cleanup_failed)?;
+    drop(vm_lock);
+    if options.start
+        && !spec.template
+        && let Err(why) = worker.hypervisor.start(id)
+    {
+        fail!(Failed, "{name} was recovered, but it did not start: {why}", name = spec.name);
+    }
+    Vm::load(worker, id)?.details(worker)
+}
+
+pub(super) fn no_replica_error() -> VmError {
+    VmErrorKind::NotFound.error(
+        "this node has no complete replica of the guest: see `peerage guest replicate --status`",
+    )
+}
+
+struct Plan {
+    spec: VmSpec,
+    firmware: StateFiles,
+    qemu_user: QemuUser,
+    warnings: Vec<String>,
+}
+
+fn make_plan(
+    worker: &Worker,
+    id: &VmId,
+    record: &ReplicaRecord,
+    options: &TakeoverOptions,
+) -> Result<Plan> {
+    let Some(point) = &record.point else { return Err(no_replica_error()) };
+    let mut recorded = VmSpec { failover: None, ..point.spec.clone() };
+    for disk in &mut recorded.disks {
+        if let Some(stored) = point.disks.get(&disk.index) {
+            disk.chain = stored.chain.clone();
+            disk.is_direct = direct_io::is_safe(worker, &disk.chain);
+            volumes::open(worker, &disk.chain)?;
+        }
+    }
+
+    // Fit the VM to this host, as for a migration.
+    let volumes =
+        point.disks.iter().map(|(index, disk)| (*index, disk.chain.volume.clone())).collect();
+    let offer = Offer::of_stopped_vm(recorded.clone());
+    let host = TargetHost::without_source(worker, &offer)?;
+    let (spec, mut warnings) = plan_takeover(&host, &recorded, &volumes, options)?;
+    if worker.state.read(id)?.is_some() {
+        fail!(
+            Exists,
+            "this node still has its diverged copy of {name}: remove that with `peerage guest remove {node}/{name}`",
+            name = spec.name,
+            node = worker.context.node
+        );
+    }
+    check_no_conflict(worker, &spec)?;
+    if point.spec.failover.is_some() {
+        warnings.push(
+            "the VM is recovered without failover, because its disks are now local".to_owned(),
+        );
+    }
+
+    let mut firmware = point.read_firmware(worker, id)?;
+    if spec.platform.loader != recorded.platform.loader {
+        firmware.fit_to(&spec)?;
+    }
+    firmware.check_for(&spec)?;
+    Ok(Plan { spec, firmware, qemu_user: host.qemu_user(), warnings })
+}
