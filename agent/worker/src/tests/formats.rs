@@ -15,22 +15,27 @@ use super::fixtures::record;
 use crate::state::StateDir;
 
 /// The types that are stored as whole files.
-const ROOTS: &str = "Claim FreezeMark Intent Journal Manifest Record SavedVm StagedFirmware";
+const ROOTS: &str = "Change Claim ContainerReplicaRecord FreezeMark Intent Journal Manifest Record \
+    ReplicaFirmware ReplicaRecord SavedVm StagedFirmware";
 
 /// The containers, and the types that are stored as plain strings or numbers.
 const LEAVES: &str = "Box BTreeMap BTreeSet Option Vec \
-    BackupName ByteSize DeviceName IpAddr MigrationId PciAddress SnapshotName String VmId \
+    BackupName ByteSize DeviceName Digest IpAddr MigrationId PciAddress SnapshotName String VmId \
     CpuFlags ForeignMetadata HyperV PciAddresses PciControllers Smbios";
 
 /// The files that declare all other stored types.
 const SOURCES: &[&str] = &[
     include_str!("../export/mod.rs"),
     include_str!("../container/record.rs"),
+    include_str!("../container/tree/changes.rs"),
     include_str!("../running/freeze.rs"),
     include_str!("../state/migration_journal.rs"),
     include_str!("../records/snapshot_records.rs"),
     include_str!("../state/mod.rs"),
     include_str!("../records/state_files.rs"),
+    include_str!("../replica/container/record.rs"),
+    include_str!("../replica/record.rs"),
+    include_str!("../replica/store.rs"),
     include_str!("../storage/claims.rs"),
     include_str!("../../../../proto/guest/src/vm/backup.rs"),
     include_str!("../../../../proto/guest/src/vm/container.rs"),
@@ -46,6 +51,7 @@ const SOURCES: &[&str] = &[
     include_str!("../../../../proto/vm/src/cloud_init/history.rs"),
     include_str!("../../../../proto/vm/src/cloud_init/settings.rs"),
     include_str!("../../../../proto/vm/src/container/spec.rs"),
+    include_str!("../../../../proto/vm/src/container/tar/mod.rs"),
     include_str!("../../../../proto/vm/src/models.rs"),
     include_str!("../../../../proto/vm/src/quirks.rs"),
     include_str!("../../../../proto/vm/src/settings.rs"),

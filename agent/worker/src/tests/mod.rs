@@ -20,6 +20,8 @@ mod recovery;
 mod storage;
 mod takeover;
 
-pub(crate) use fakes::host::TestHost;
+pub(crate) use fakes::host::{MIB, TestHost};
+pub(crate) use fakes::images::{FakeImage, SECTOR_BYTES, Sectors};
 pub(crate) use fakes::machine::{Fault, step};
+pub(crate) use fakes::nbd::{export_sectors, serve_fake_volume};
 pub(crate) use takeover::{pair, take_over};

@@ -17,12 +17,20 @@ use crate::image_tool::{CacheMode, ImageEdit, ImageTool, Layer};
 const HEADER_BYTES: usize = 256;
 const BACKING_NAME_OFFSET: usize = 72;
 
+pub(crate) const SECTOR_BYTES: usize = 512;
+
+/// The byte that fills each sector, by the sector's offset. The others have zeros.
+pub(crate) type Sectors = BTreeMap<u64, u8>;
+
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct FakeImage {
     pub(crate) size: u64,
     pub(crate) backing: Option<String>,
     /// What the guest has written. Without that, the image reads as its base or as zeros.
     pub(crate) data: Option<String>,
+    /// What was written over NBD.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) sectors: Sectors,
     pub(crate) snapshots: BTreeMap<String, Option<String>>,
     /// The offset from which a thick volume exposes the data of deleted volumes.
     pub(crate) unzeroed_from: Option<u64>,

@@ -1,5 +1,5 @@
-//! A host in a temporary directory. libvirt, qemu-img and LVM are fakes. The state directory and
-//! the directory driver are real.
+//! A host in a temporary directory. libvirt, qemu-img, qemu-nbd and LVM are fakes. The state
+//! directory and the directory driver are real.
 
 mod drivers;
 pub(super) mod host;
@@ -10,5 +10,6 @@ mod live_changes;
 pub(super) mod log;
 mod lvm;
 pub(super) mod machine;
+pub(super) mod nbd;
 mod snapshots;
 pub(crate) mod sysfs;
