@@ -35,7 +35,7 @@ pub struct MigrateGuest {
     pub engine: Engine,
     /// Its key.
     pub key: String,
-    /// The name or ID of the node to move it to. The default is the one with the most free memory
+    /// The name or ID of the node to move it to. The default is the one with the guest's replica, or else the most free memory
     /// that passes the checks and is not in maintenance.
     #[serde(default)]
     pub target: Option<String>,

@@ -18,6 +18,7 @@ pub mod migration;
 pub mod node_vms;
 mod query;
 pub mod recovery;
+pub mod replication;
 pub mod setup;
 pub mod snapshots;
 pub mod ssh;

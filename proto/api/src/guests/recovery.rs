@@ -1,4 +1,4 @@
-//! The API operations that bring back the VM of a dead host from its storage.
+//! The API operations that bring back the VM of a dead host from its storage or from a replica.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::{JsonResponse, Method, Operation, Recording};
 /// dead host. That takes about 90 s on NFS, and 35 s on SMB.
 pub const LEASE_BREAK_TIMEOUT: Duration = Duration::from_secs(130);
 
-/// Lists the VMs on a node's storages that no living member has.
+/// Lists the VMs that no living member has, of which a node has the disks or a replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListRecoverableVms {
@@ -49,14 +49,14 @@ pub struct RecoverableVms {
     pub problems: Vec<String>,
 }
 
-/// A VM, as the record beside its disks describes it.
+/// A VM, as the record beside its disks or its replica describes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RecoverableVm {
     /// Its UUID.
     pub uuid: VmId,
     /// Its name.
     pub name: String,
-    /// The storage that has its record.
+    /// The storage that has its record, or the first of its replica.
     pub storage: String,
     /// The name of its owner.
     pub owner: String,
@@ -67,6 +67,22 @@ pub struct RecoverableVm {
     pub needs_root: bool,
     /// What a recovery cannot bring back.
     pub warnings: Vec<String>,
+    /// The replica that it is recovered from. Null if its disks are on a shared storage.
+    #[serde(default)]
+    pub replica: Option<RecoverableReplica>,
+}
+
+/// The replica of a VM. A recovery from it loses what the VM has written since its point in time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RecoverableReplica {
+    /// The name of the node that keeps it.
+    pub node: String,
+    /// Its point in time by that node's clock, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// Its age by that clock, in milliseconds.
+    pub age_ms: u64,
+    /// Whether the VM ran at that time.
+    pub was_running: bool,
 }
 
 /// The state of the node that a VM's record names.

@@ -228,9 +228,16 @@ impl JobFilter {
     /// # Errors
     /// A filter has a term that a job cannot use.
     pub fn of(job: &BackupJob) -> Result<Self, TargetError> {
-        let target =
-            if job.target == "all" { Target::default() } else { parse_filter(&job.target)? };
-        let exclude = if job.exclude.is_empty() { None } else { Some(parse_filter(&job.exclude)?) };
+        Self::parse(&job.target, &job.exclude)
+    }
+
+    /// Parses the filter that selects guests, and the one that leaves some out.
+    ///
+    /// # Errors
+    /// A filter has a term that a job cannot use.
+    pub fn parse(target: &str, exclude: &str) -> Result<Self, TargetError> {
+        let target = if target == "all" { Target::default() } else { parse_filter(target)? };
+        let exclude = if exclude.is_empty() { None } else { Some(parse_filter(exclude)?) };
         Ok(Self { target, exclude })
     }
 
