@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use peerage_access_proto::{AuditStamp, Grant, Subject};
 use peerage_api::ApiError;
 use peerage_backups::jobs::BackupRecord;
+use peerage_backups::replication;
 use peerage_crdt::{Actor, Edit, Path, Replica};
 use peerage_guest::vm::VmId;
 use peerage_inventory::{GuestKey, Health, vm_index};
@@ -167,6 +168,12 @@ impl Vms {
 
         let stamp = AuditStamp { by: me, actor: Actor::agent(), at_ms };
         let written = commit_edits(&membership, move |replica, views| {
+            // If a removed node is still listed as its host, this node has removed only a stale original.
+            absent_everywhere.retain(|guest| {
+                vm_index::nodes_of(replica, &guest.key)
+                    .iter()
+                    .all(|node| views.roster.is_current(node))
+            });
             removal_edits(replica, views, me, &absent_everywhere, &stamp)
         });
         written.await.map_err(IdentityError)
@@ -221,7 +228,7 @@ pub(super) async fn commit_edits(
     }
 }
 
-/// Returns the edits that delete the grants, pools, tags, backup records and drain entries of removed
+/// Returns the edits that delete the grants, pools, tags, backup records, replicas and drain entries of removed
 /// VMs.
 fn removal_edits(
     replica: &Replica,
@@ -266,6 +273,8 @@ fn removal_edits(
         if listed_on.iter().any(|node| !hosts.contains(node) && views.roster.is_current(node)) {
             continue;
         }
+        edits.extend(replication::removed_guest_edits(replica, &guest.key));
+        edits.extend(vm_index::obsolete_edits(replica, &guest.key, &[]));
         edits.extend(BackupRecord::update(replica, &guest.key, |record| {
             *record = BackupRecord::default()
         }));

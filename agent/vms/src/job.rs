@@ -6,6 +6,7 @@
 use futures_util::future::BoxFuture;
 use peerage_access_proto::Privilege;
 use peerage_api::ApiError;
+use peerage_guest::vm::replica::ReplicaRequest;
 use peerage_guest::vm::{
     BackupRef, BackupRequest, OwnershipRequest, RelocationStep, RestoreOptions, VmContext,
     VmDetails, VmId, VmRequest, VmResult,
@@ -129,6 +130,9 @@ impl Vms {
                 return Err(error);
             }
         };
+        if matches!(request, VmRequest::Replica(_)) {
+            self.0.replication.has_changed.notify_one();
+        }
         // Only now is the UUID of a new VM known.
         job.set_subject(task_subject(&vm.id));
         if let Some(restoration) = restoration {
@@ -215,7 +219,9 @@ fn action_and_privilege(request: &VmRequest) -> (&'static str, Privilege) {
             ("guest.remove", Privilege::GuestModify)
         }
         VmRequest::Clone(..) => ("guest.clone", Privilege::GuestCreate),
-        VmRequest::Ownership(_) => ("guest.take-over", Privilege::GuestRecover),
+        VmRequest::Ownership(_) | VmRequest::Replica(_) => {
+            ("guest.take-over", Privilege::GuestRecover)
+        }
         VmRequest::Adopt(_) => ("guest.adopt", Privilege::GuestCreate),
         VmRequest::UndoAdoption(_) => ("guest.release", Privilege::GuestModify),
         VmRequest::Backup(
@@ -234,6 +240,7 @@ fn expected_change(request: &VmRequest) -> Option<(&VmId, ChangeCause)> {
         VmRequest::Ownership(OwnershipRequest::TakeOver(order)) => {
             Some((&order.vm.id, ChangeCause::Recovery))
         }
+        VmRequest::Replica(ReplicaRequest::Promote(id, _)) => Some((id, ChangeCause::Recovery)),
         VmRequest::Remove(id, ..) | VmRequest::RemoveKeepingDisks(id, ..) => {
             Some((id, ChangeCause::Removal))
         }

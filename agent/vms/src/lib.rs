@@ -19,6 +19,7 @@ mod owner_checks;
 mod pending;
 mod record_keys;
 mod recovery;
+mod replication;
 pub mod sentences;
 mod settings;
 mod snapshots;
@@ -60,6 +61,7 @@ struct Shared {
     /// Guards the file of the restores that are not finished.
     pending_restorations: tokio::sync::Mutex<()>,
     migrations: migration::Tracker,
+    replication: replication::ReplicationState,
 }
 
 impl Vms {
@@ -77,6 +79,7 @@ impl Vms {
             recovery: recovery::RecoveryState::default(),
             pending_restorations: tokio::sync::Mutex::default(),
             migrations: migration::Tracker::default(),
+            replication: replication::ReplicationState::default(),
         });
         let guests = &shared.guests;
         guests.drains.set_migrator(Box::new(WeakVms(Arc::downgrade(&shared))));

@@ -28,7 +28,7 @@ pub(crate) fn describe_success(
         VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..) => {
             format!("the VM {name} was removed")
         }
-        VmRequest::Ownership(_) => format!("the VM {name} was recovered"),
+        VmRequest::Ownership(_) | VmRequest::Replica(_) => format!("the VM {name} was recovered"),
         VmRequest::Adopt(_) => format!("the VM {name} was adopted"),
         VmRequest::UndoAdoption(_) => format!("the VM {name} was given back to libvirt"),
         VmRequest::Backup(restore) if restore.single_disk().is_some() => {

@@ -38,7 +38,7 @@ fn copy_id(original: &VmId) -> VmId {
 }
 
 /// Returns whether a guest is the copy of a boot test.
-pub(super) fn is_test_copy(uuid: &str, name: &str) -> bool {
+pub(crate) fn is_test_copy(uuid: &str, name: &str) -> bool {
     uuid.starts_with(UUID_MARK) && name.starts_with(NAME_PREFIX)
 }
 

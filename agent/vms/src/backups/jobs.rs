@@ -11,6 +11,7 @@ use peerage_crdt::Replica;
 use peerage_guest::vm::VmId;
 use peerage_inventory::Guest;
 use peerage_node::membership::Membership;
+use peerage_types::id::NodeId;
 use tracing::warn;
 
 use crate::Vms;
@@ -83,9 +84,11 @@ pub(super) fn read_jobs(replica: &Replica, roster: &Roster) -> Vec<JobEntry> {
 }
 
 /// A VM of this node, in the form that a [`JobFilter`] can be matched against.
-pub(super) struct LocalVm<'a> {
-    pub(super) guest: &'a Guest,
-    pub(super) membership: &'a Membership,
+pub(crate) struct LocalVm<'a> {
+    pub(crate) guest: &'a Guest,
+    pub(crate) membership: &'a Membership,
+    /// The node that the terms `node` and `node-tag` see.
+    pub(crate) node: NodeId,
 }
 
 impl LocalVm<'_> {
@@ -113,8 +116,12 @@ impl Subject for LocalVm<'_> {
         match key {
             Some(Key::Id) => predicate(id),
             Some(Key::Name) => predicate(name),
-            Some(Key::Node) => predicate(&views.roster.name_of(me)) || predicate(&me.to_string()),
-            Some(Key::NodeTag) => views.labels.tags_of_node(me).iter().any(|tag| predicate(tag)),
+            Some(Key::Node) => {
+                predicate(&views.roster.name_of(&self.node)) || predicate(&self.node.to_string())
+            }
+            Some(Key::NodeTag) => {
+                views.labels.tags_of_node(&self.node).iter().any(|tag| predicate(tag))
+            }
             Some(Key::Tag) => {
                 if tags.iter().any(|tag| predicate(tag)) {
                     return true;

@@ -12,3 +12,6 @@ mod scheduler;
 mod tasks;
 mod upkeep;
 mod warning;
+
+pub(crate) use self::boot_test::is_test_copy;
+pub(crate) use self::jobs::LocalVm;

@@ -165,7 +165,7 @@ impl Scheduler<'_> {
         let mut blocked = BTreeSet::new();
         let mut dropped = BTreeSet::new();
         for ((guest, vm), mut record) in local_vms.into_iter().zip(records) {
-            let subject = LocalVm { guest, membership: self.membership };
+            let subject = LocalVm { guest, membership: self.membership, node: self.membership.me };
             let vm_jobs: Vec<&JobEntry> =
                 jobs.iter().filter(|entry| entry.filter.matches(&subject)).collect();
             let lost_jobs = subject.lost_jobs(&jobs, &record);

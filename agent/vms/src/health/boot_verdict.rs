@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use peerage_backups::jobs::BackupRecord;
 use peerage_backups::lineage::{FormerCluster, guests_on_trial};
+use peerage_backups::replication::{ReplicationJob, ReplicationPolicy};
 use peerage_guest::vm::health::is_running_copy;
 use peerage_guest::vm::{BootVerdict, VmContext, VmId, VmOutcome, VmRequest};
 use peerage_helper::FILE;
@@ -47,7 +48,7 @@ impl Vms {
             return;
         }
 
-        if has_backups(&membership, waiting.clone()).await {
+        if has_copies(&membership, waiting.clone()).await {
             if timeout(SYNC_TIMEOUT, catch_up(Some(Arc::clone(&membership)))).await.is_err() {
                 warn!(
                     "no peer has answered, so the guests start without a check for restored ones"
@@ -140,10 +141,17 @@ pub(super) async fn read_verdict(membership: &Membership) -> Option<BootVerdict>
     read.await.ok()
 }
 
-/// Returns whether one of the guests may have a backup, and so may have been restored.
-async fn has_backups(membership: &Membership, guests: Vec<VmId>) -> bool {
+/// Returns whether one of the guests may have a backup or a replica, and so may have been restored.
+async fn has_copies(membership: &Membership, guests: Vec<VmId>) -> bool {
     let read = membership.replica.read(move |replica| {
-        guests.iter().any(|id| BackupRecord::of(replica, id.as_str()) != BackupRecord::default())
+        // A recovery ends its replica's entry, and a sync may bring that before the stale mark.
+        !ReplicationJob::all(replica).is_empty()
+            || guests.iter().map(VmId::as_str).any(|uuid| {
+                BackupRecord::of(replica, uuid) != BackupRecord::default()
+                    || ReplicationPolicy::of_guest(replica, uuid).is_some()
+                    || !vm_index::replica_nodes_of(replica, uuid).is_empty()
+                    || !vm_index::stale_nodes_of(replica, uuid).is_empty()
+            })
     });
     read.await.unwrap_or(true)
 }

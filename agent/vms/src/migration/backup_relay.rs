@@ -141,7 +141,7 @@ impl Vms {
         }
     }
 
-    async fn dial(
+    pub(super) async fn dial(
         &self,
         membership: &Membership,
         peer: NodeId,
@@ -156,7 +156,7 @@ impl Vms {
 
 /// Adds what has happened to the other node, whose end the worker sees only as a cancellation or as a
 /// broken copy.
-fn explain_failure(
+pub(super) fn explain_failure(
     error: VmError,
     peer_end: PeerEnd,
     name: &str,

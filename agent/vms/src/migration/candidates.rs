@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use peerage_api::guests::migration::{CheckKind, MigrationCandidate, MigrationChecks};
 use peerage_guest::vm::MigrationCheck;
-use peerage_inventory::Labels;
+use peerage_inventory::{Labels, vm_index};
 use peerage_monitor_proto::node_meta::NodeMeta;
 use peerage_types::id::NodeId;
 use tokio::time::{Instant, timeout_at};
@@ -46,7 +46,8 @@ struct PendingCandidate<F> {
 impl Vms {
     /// Checks a migration to each of the `permitted` members. The order's own target is ignored.
     ///
-    /// The members with the most free memory are checked first. `assigned` has the bytes that each
+    /// The members with a replica of the guest are checked first, and then those with the most free memory.
+    /// `assigned` has the bytes that each
     /// member is about to use for other guests, and that its gossiped figures do not include yet.
     pub async fn check_candidates(
         &self,
@@ -61,6 +62,11 @@ impl Vms {
         let labels = membership.labels();
         let metadata = membership.vitals.all().borrow().clone();
 
+        let uuid = order.guest.id.clone();
+        let replicas =
+            membership.replica.read(move |replica| vm_index::replica_nodes_of(replica, &uuid));
+        let replicas = replicas.await.unwrap_or_default();
+
         let mut nodes = Vec::new();
         for node in roster.others(membership.me).filter(permitted) {
             let obstacle = known_obstacle(&node, &roster.name_of(&node), &alive, &labels);
@@ -70,7 +76,7 @@ impl Vms {
             let assigned_bytes = assigned.get(node).copied().unwrap_or_default();
             let free =
                 metadata.get(node).and_then(|known| free_memory(&known.vitals, assigned_bytes));
-            (obstacle.is_some(), Reverse(free))
+            (obstacle.is_some(), !replicas.contains(node), Reverse(free))
         });
 
         let mut pending = Vec::new();

@@ -34,6 +34,8 @@ impl Vms {
             self.0.migrations.modify(id, |entry| entry.has_session = false);
         }
         self.request_settlement();
+        // A migration can leave a replica, or take its volumes.
+        self.0.replication.has_changed.notify_one();
     }
 
     /// Deletes a VM's events and graphs when this node deletes its copy of the VM, and adds an

@@ -2,7 +2,7 @@
 //!
 //! A *bulk connection* is a QUIC connection of its own for a large transfer. Each has one request:
 //! to receive a VM, to settle (finish or undo) an interrupted migration, to migrate a guest back
-//! to the member that asks, to start a clone, or to find, send or store a backup. A privileged *worker*
+//! to the member that asks, to start a clone, to update a replica, or to find, send or store a backup. A privileged *worker*
 //! process receives the VM, and a *session* relays between that worker and the source's.
 
 use std::sync::Arc;
@@ -92,6 +92,7 @@ impl Vms {
                 let request = BackupRequest::Receive(storage, vm);
                 self.serve_backup(&membership, control, request, is_dry_run).await;
             }
+            Request::Replicate(vm) => self.serve_round(&membership, control, vm).await,
             Request::StartClone { vm, by } => {
                 control.finish(&self.start_new_vm(&vm, by).await).await
             }

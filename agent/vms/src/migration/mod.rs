@@ -15,6 +15,7 @@ mod outcome;
 mod outgoing;
 mod protocol;
 mod proxy;
+mod replica_relay;
 mod resolution;
 mod sender;
 mod session;

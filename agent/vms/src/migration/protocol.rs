@@ -49,6 +49,8 @@ pub(super) enum Request {
     SendBackup { id: BackupRef, is_dry_run: bool },
     /// Asks the receiver to store a new backup. [`Frame`]s follow in both directions.
     StoreBackup { storage: String, vm: VmId, is_dry_run: bool },
+    /// Asks the receiver to update its replica of a VM. [`Frame`]s follow in both directions.
+    Replicate(VmId),
 }
 
 /// The response to [`Request::Settle`]: the receiver's phase, or `None` if the receiver has no

@@ -17,6 +17,7 @@ use peerage_jobs::JobContext;
 use peerage_mesh::BulkRoute;
 use peerage_node::membership::Membership;
 use peerage_types::address::Address;
+use peerage_types::features::Feature;
 use peerage_types::id::NodeId;
 use peerage_types::links::canonical;
 
@@ -25,6 +26,7 @@ use super::protocol::{Control, Request, VmHistory};
 use super::proxy::Meter;
 use super::session::{PeerEnd, Role, Session, SessionEnd};
 use crate::identity::guest_key;
+use crate::replication::RoundOrder;
 use crate::{VmSettings, Vms, unexpected_outcome};
 
 impl Vms {
@@ -43,6 +45,7 @@ impl Vms {
         let target = membership.roster().name_of(&order.target);
         let is_dry_run = job.is_none();
 
+        let departure = self.prepare_departure(membership, order, vm, job).await;
         let mut history = VmHistory::default();
         if !is_dry_run {
             self.extend_identity_to_peer(membership, vm, order.target)
@@ -58,7 +61,7 @@ impl Vms {
         let route_description = describe_connection(&control, order.bwlimit);
 
         let worker = self
-            .start_sending_worker(order, vm, &settings, job)
+            .start_sending_worker(order, departure, &settings, job)
             .await
             .map_err(|why| helper_error_check(&node, &why).for_any_target())?;
         if let Some(job) = job {
@@ -119,18 +122,50 @@ impl Vms {
         (end, migration_id)
     }
 
+    /// Returns the worker's order. With a job, it first updates the replica that the target may have.
+    async fn prepare_departure(
+        &self,
+        membership: &Membership,
+        order: &MigrationOrder,
+        vm: &VmId,
+        job: Option<&JobContext>,
+    ) -> Departure {
+        let MigrationOrder { target, bwlimit, .. } = *order;
+        let mut departure = Departure {
+            vm: vm.clone(),
+            peer: target.to_string(),
+            storage: order.storage.clone(),
+            has_replica: false,
+            replica_every_s: None,
+        };
+        let plan = self.replication_plan(membership, vm.as_str()).await;
+        let Some(plan) = plan.filter(|_| !membership.lacks_feature(&target, Feature::Replicas))
+        else {
+            return departure;
+        };
+
+        let reverse = plan.orders(target).into_iter().find(|round| round.target == membership.me);
+        departure.replica_every_s = reverse.map(|round| round.every_s);
+        departure.has_replica = plan.holders.contains(&target);
+        if let Some(job) = job
+            && let Some(round) =
+                plan.orders(membership.me).into_iter().find(|round| round.target == target)
+        {
+            let is_current =
+                Box::pin(self.run_last_round(&RoundOrder { bwlimit, ..round }, job)).await;
+            // A container would find its replica unusable only after its shutdown.
+            departure.has_replica = is_current || !vm.is_container();
+        }
+        departure
+    }
+
     async fn start_sending_worker(
         &self,
         order: &MigrationOrder,
-        vm: &VmId,
+        departure: Departure,
         settings: &VmSettings,
         job: Option<&JobContext>,
     ) -> Result<(VmEvents, VmInput), VmError> {
-        let departure = Departure {
-            vm: vm.clone(),
-            peer: order.target.to_string(),
-            storage: order.storage.clone(),
-        };
         let mut context = settings.context_with_inactive();
         context.is_dry_run = job.is_none();
         context.task = job.map(|job| job.id().to_owned());

@@ -296,6 +296,7 @@ impl Relay<'_> {
                         job.set_progress(done, total);
                     } else {
                         write(send, &Frame::Progress(done, total)).await;
+                        observe(VmEvent::Progress(done, total));
                     }
                 }
                 VmEvent::Stream(kind) => {
