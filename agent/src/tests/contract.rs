@@ -35,6 +35,10 @@ const NEED_CA_OR_HELPER: &[&str] = &[
     "GET archives/{storage}/{name}",
     "DELETE archives/{storage}/{name}",
     "POST hosts/{node}/recoverable-vms/{uuid}/recover",
+    "GET hosts/{node}/replicas",
+    "DELETE hosts/{node}/replicas/{uuid}",
+    "PATCH vms/{node}/{uuid}/replication",
+    "DELETE vms/{node}/{uuid}/replication",
     "POST guests/{node}/{engine}/{key}/reset",
     "POST guests/{node}/{engine}/{key}/migrate",
     "POST vms/{node}/{uuid}/resolve-migration",
@@ -181,6 +185,7 @@ where
                     || (route.starts_with("POST rollout/")
                         || route.ends_with("/alerts")
                         || route.ends_with("/ssh")
+                        || route.contains("/replica")
                         || route.ends_with("/recover"))
                         && error.code == ErrorCode::NotFound,
                 "{route}: {error:?}"
@@ -215,6 +220,9 @@ fn setup_commands(route: &str) -> &'static [&'static str] {
             "settings set storage/vault type=dir path=/mnt/vault content=backup",
             "guest backup-job add nightly --storage vault",
         ],
+        _ if route.contains(" replication-jobs/") => {
+            &["guest replication-job add nightly --to pve-2"]
+        }
         _ if route.contains(" vm-backups") || route.ends_with("/relocate") => {
             &["settings set storage/vault type=dir path=/mnt/vault content=backup --wait all"]
         }

@@ -137,6 +137,7 @@ impl Examples {
             "command" => json!("upgrade"),
             "storage" if operation.contains("backup") => json!("vault"),
             "options" if operation.starts_with("backup-jobs") => json!({"storage": "vault"}),
+            "options" if operation.starts_with("replication-jobs") => json!({"nodes": ["pve-2"]}),
             "fingerprint" if operation.starts_with("backup/") => json!("00"),
             "owner" => json!("pve-2"),
             "job" => json!("nightly"),

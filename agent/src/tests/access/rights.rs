@@ -157,6 +157,15 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("POST", "vms/adopt", "guest.create", "/nodes/self"),
     ("GET", "hosts/{node}/recoverable-vms", "guest.recover", "/nodes/x"),
     ("POST", "hosts/{node}/recoverable-vms/{uuid}/recover", "guest.recover", "/nodes/x"),
+    ("GET", "replication", "guest.audit", "any"),
+    ("GET", "hosts/{node}/replicas", "guest.audit", "any"),
+    ("DELETE", "hosts/{node}/replicas/{uuid}", "guest.migrate", "/nodes/x"),
+    ("PATCH", "vms/{node}/{uuid}/replication", "guest.migrate", "/nodes/x/guests/x"),
+    ("DELETE", "vms/{node}/{uuid}/replication", "guest.migrate", "/nodes/x/guests/x"),
+    ("GET", "replication-jobs", "guest.audit", "/"),
+    ("POST", "replication-jobs", "guest.migrate", "/"),
+    ("PATCH", "replication-jobs/{job}", "guest.migrate", "/"),
+    ("DELETE", "replication-jobs/{job}", "guest.migrate", "/"),
     ("GET", "hosts/{node}/log", "node.logs", "/nodes/x"),
     ("GET", "doctor", "node.audit", "/nodes/self"),
     ("GET", "updates", "node.audit", "any"),
@@ -335,6 +344,7 @@ fn each_operation_requires_its_documented_privilege() {
             let checks_items = checks_items || path.starts_with("tasks") || path == "migrations" || path == "vm-health";
             // Its handler leaves out the VMs that the caller may not see.
             let checks_items = checks_items || path == "members/{node}/vms" || path == "failover";
+            let checks_items = checks_items || path == "replication" || path == "hosts/{node}/replicas";
             // A pool is no `Resource`, so these handlers check its path, or else the node.
             let checks_items = checks_items || path.starts_with("pools") || path == "vms";
             // Only its manifest says whose VM a backup has.
