@@ -8,6 +8,7 @@ use peerage_api::access::{Gone, pools as api};
 use peerage_api::guests::backups::JobFilter;
 use peerage_api::{ApiResult, AtField as _};
 use peerage_backups::jobs::BackupJob;
+use peerage_backups::replication::ReplicationJob;
 use peerage_node::replica::Edits;
 use peerage_types::id::PoolId;
 
@@ -70,7 +71,7 @@ impl Serve<RemovePool> for Agent {
         let commit = commit_access_edits(self, caller, request, move |tx, request| {
             let pool = find_pool(tx.policy, &requester, &request.pool, MODIFY)?;
             let mut edits = revoke_edits(tx, &requester, pool)?;
-            check_no_backup_job(tx, pool)?;
+            check_no_job(tx, pool)?;
 
             let ended = u32::try_from(edits.len()).unwrap_or(u32::MAX);
             edits.push(pool.remove_edit(tx.audit_stamp));
@@ -134,8 +135,8 @@ fn revoke_edits(tx: &AccessTxContext<'_>, caller: &Caller, pool: &Pool) -> ApiRe
     Ok(edits)
 }
 
-/// Checks that no backup job names a pool, since the job would silently select other VMs without it.
-fn check_no_backup_job(tx: &AccessTxContext<'_>, pool: &Pool) -> ApiResult<()> {
+/// Checks that no job names a pool, since the job would silently select other VMs without it.
+fn check_no_job(tx: &AccessTxContext<'_>, pool: &Pool) -> ApiResult<()> {
     let pool_id = pool.id.to_string();
     for (id, job) in BackupJob::all(tx.replica) {
         if let Ok(filter) = JobFilter::of(&job)
@@ -144,6 +145,17 @@ fn check_no_backup_job(tx: &AccessTxContext<'_>, pool: &Pool) -> ApiResult<()> {
             let message = format!("the backup job {id} names the pool {}", pool.name.shown);
             let hint = format!(
                 "first change its filters with `peerage guest backup-job set {id}`, or remove it"
+            );
+            return Err(refused_error(message).hint(hint));
+        }
+    }
+    for (id, job) in ReplicationJob::all(tx.replica) {
+        if let Ok(filter) = JobFilter::parse(&job.target, &job.exclude)
+            && filter.named_pools().any(|named| named == pool_id)
+        {
+            let message = format!("the replication job {id} names the pool {}", pool.name.shown);
+            let hint = format!(
+                "first change its filters with `peerage guest replication-job set {id}`, or remove it"
             );
             return Err(refused_error(message).hint(hint));
         }

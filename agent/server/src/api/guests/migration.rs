@@ -182,7 +182,7 @@ impl Serve<ResolveMigration> for Agent {
 impl VisibilityFilter {
     /// Returns the bandwidth limit of a migration in KiB/s, or `None` for no limit. A request for 0
     /// lifts the limit. Exceeding the `configured` limit takes a further privilege.
-    fn authorize_bwlimit(
+    pub(super) fn authorize_bwlimit(
         &self,
         requested: Option<u64>,
         configured: Option<u64>,
@@ -202,7 +202,12 @@ impl VisibilityFilter {
 
     /// Checks that the caller may move guests to a node, and that no deny rule would cover this
     /// guest on that node.
-    fn authorize_arrival(&self, node: &NodeId, engine: Engine, key: &str) -> ApiResult<()> {
+    pub(super) fn authorize_arrival(
+        &self,
+        node: &NodeId,
+        engine: Engine,
+        key: &str,
+    ) -> ApiResult<()> {
         let node = &node.to_string();
         self.authorize(Privilege::GuestMigrate.on(Resource::Node(node)))?;
         let guest = Resource::Guest { node, engine: engine.as_str(), key };

@@ -66,8 +66,15 @@ impl VisibilityFilter {
             }
         }
 
-        let is_about_backups =
-            task.action.starts_with("backup-schedule.") || task.action.starts_with("backup-job.");
+        let can_name_storages = [
+            "backup-schedule.",
+            "backup-job.",
+            "replication-job.",
+            "guest.replicate",
+            "guest.discard-replica",
+        ]
+        .into_iter()
+        .any(|prefix| task.action.starts_with(prefix));
         let can_read_all = match task.subject.as_str() {
             _ if task.output.is_empty() && task.job.is_none() => true,
             "settings" => self.is_allowed_everywhere(Privilege::SettingsAudit),
@@ -80,7 +87,7 @@ impl VisibilityFilter {
             _ if task.action == "guest.restore-all" => {
                 self.is_allowed_everywhere(Privilege::GuestAudit) && self.can_read_below("storage")
             }
-            _ if is_about_backups => self.can_read_below("storage"),
+            _ if can_name_storages => self.can_read_below("storage"),
             _ => true,
         };
         if !can_read_all {

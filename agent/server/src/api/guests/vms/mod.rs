@@ -18,6 +18,7 @@ mod node_changes;
 mod passthrough;
 mod planner;
 mod rename;
+mod replication;
 mod setup;
 mod ssh;
 mod statistics;

@@ -63,6 +63,7 @@ impl Serve<RemoveMember> for Agent {
         let mut vm_warnings = Vec::new();
         if let Ok(node) = self.resolve_node_id(&request.node) {
             vm_warnings = self.node_vms(caller, node).await.departure_warnings();
+            vm_warnings.extend(self.lost_replica_warning(caller, node).await);
         }
         let result = self.remove_member(caller, request).await?;
         Ok(WithVmWarnings { result, vm_warnings })
@@ -71,7 +72,8 @@ impl Serve<RemoveMember> for Agent {
 
 impl Serve<Leave> for Agent {
     async fn serve(&self, caller: &Caller, request: Leave) -> ApiResult<WithVmWarnings<Departure>> {
-        let vm_warnings = self.node_vms(caller, self.node.id()).await.departure_warnings();
+        let mut vm_warnings = self.node_vms(caller, self.node.id()).await.departure_warnings();
+        vm_warnings.extend(self.lost_replica_warning(caller, self.node.id()).await);
         let result = self.leave(caller, request).await?;
         Ok(WithVmWarnings { result, vm_warnings })
     }

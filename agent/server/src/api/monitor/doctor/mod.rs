@@ -3,6 +3,7 @@
 mod expiries;
 mod host;
 mod paths;
+mod replication;
 mod vms;
 
 use std::path::Path;
@@ -49,7 +50,7 @@ impl Serve<CheckNode> for Agent {
         }
         let status = self.serve(caller, GetStatus {}).await?;
         let only_peer = None;
-        let (paths, helper, settings, alerts, config, targets, realms, vms) = tokio::join!(
+        let (paths, helper, settings, alerts, config, targets, realms, vms, replication) = tokio::join!(
             self.check_paths(caller, only_peer),
             self.check_helper(),
             self.check_settings(caller),
@@ -57,7 +58,8 @@ impl Serve<CheckNode> for Agent {
             self.check_config(),
             self.check_notify_targets(caller),
             self.check_realms(caller),
-            self.check_vms(caller)
+            self.check_vms(caller),
+            self.check_replication(caller)
         );
         let addresses = self.check_listen_addresses();
         let mut findings = [paths, helper, alerts, addresses, targets, realms].concat();
@@ -65,6 +67,7 @@ impl Serve<CheckNode> for Agent {
         findings.extend(check_clock(&status));
         findings.extend(config);
         findings.extend(vms);
+        findings.extend(replication);
         findings.extend(self.check_expiries(caller).await);
         // The findings for single documents say more than their common notice.
         let has_document_findings = settings.iter().any(|finding| finding.level != Level::Ok);

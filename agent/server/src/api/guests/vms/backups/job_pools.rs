@@ -13,7 +13,7 @@ use peerage_types::id::PoolId;
 use crate::api::failure::bad_request;
 
 /// Returns a filter as a job stores it. A pattern keeps matching names.
-pub(super) fn with_pool_ids(filter: &str, pools: &Pools) -> ApiResult<String> {
+pub(in crate::api) fn with_pool_ids(filter: &str, pools: &Pools) -> ApiResult<String> {
     replace_pools(filter, |name| {
         if name.is_empty() || name.contains(['*', '?']) {
             return Ok(name.to_owned());
@@ -28,7 +28,7 @@ pub(super) fn with_pool_ids(filter: &str, pools: &Pools) -> ApiResult<String> {
 }
 
 /// Returns a stored filter as users see it.
-pub(super) fn with_pool_names(filter: &str, pools: &Pools) -> String {
+pub(in crate::api) fn with_pool_names(filter: &str, pools: &Pools) -> String {
     let Ok(shown) = replace_pools::<Infallible>(filter, |value| match value.parse() {
         Ok(id) => Ok(pools.name_of(&id)),
         Err(_) => Ok(value.to_owned()),

@@ -108,14 +108,15 @@ impl VisibilityFilter {
         Err(ApiError::new(ErrorCode::Forbidden, message))
     }
 
+    /// Returns whether the caller may read or use a storage.
+    pub(in crate::api) fn may_see_storage(&self, id: &str) -> bool {
+        let path = storage_path(id);
+        self.can_read(&path) || self.authorize_use(&path).is_ok()
+    }
+
     /// Returns the ID, or a placeholder if the caller may neither read nor use the storage.
-    pub(super) fn redact_storage_id(&self, id: String) -> String {
-        let path = storage_path(&id);
-        if self.can_read(&path) || self.authorize_use(&path).is_ok() {
-            id
-        } else {
-            HIDDEN.to_owned()
-        }
+    pub(in crate::api) fn redact_storage_id(&self, id: String) -> String {
+        if self.may_see_storage(&id) { id } else { HIDDEN.to_owned() }
     }
 
     /// Converts a job for the API. A hidden storage also hides its problem, which could name it.

@@ -5,13 +5,13 @@
 mod coverage;
 pub(crate) mod files;
 mod job_changes;
-mod job_pools;
+pub(super) mod job_pools;
 mod jobs;
 pub(crate) mod moved;
 mod recheck;
 mod restore;
 mod restore_all;
-mod restored_identity;
+pub(super) mod restored_identity;
 mod search;
 
 use std::cmp::Reverse;

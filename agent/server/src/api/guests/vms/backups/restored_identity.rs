@@ -18,17 +18,17 @@ use crate::api::failure::{read_replica, refused_error, require_membership};
 use crate::api::guests::vms::planner::Planner;
 use crate::api::{Agent, VisibilityFilter};
 
-/// Where the original of a backup is, or may be.
+/// Where the original of a backup or a replica is, or may be.
 #[derive(Default)]
-struct OriginalNodes {
+pub(in crate::api::guests::vms) struct OriginalNodes {
     /// The online members that have it.
-    online: BTreeSet<NodeId>,
+    pub(in crate::api::guests::vms) online: BTreeSet<NodeId>,
     /// The other members that have it, or that cannot be asked.
-    offline: BTreeSet<NodeId>,
+    pub(in crate::api::guests::vms) offline: BTreeSet<NodeId>,
     /// Whether one of those has not been declared down yet.
-    has_suspect: bool,
+    pub(in crate::api::guests::vms) has_suspect: bool,
     /// The nodes that had it, and are no members: they were removed, or belong to a former cluster.
-    gone: BTreeSet<NodeId>,
+    pub(in crate::api::guests::vms) gone: BTreeSet<NodeId>,
     /// Whether the guest was not removed, so that the replica has its current tags and pool.
     is_current: bool,
 }
@@ -46,7 +46,8 @@ impl Agent {
     ) -> ApiResult<()> {
         let original = backup.id.uuid.clone();
         let (mut saved, provenance) = self.vms.open_identity(backup).await?;
-        let original_nodes = self.locate_original(backup).await?;
+        let origin = backup.origin.node_id.parse::<NodeId>().ok();
+        let original_nodes = self.locate_original(&original, origin).await?;
 
         let result = if is_itself(visibility, request, &original_nodes, &mut planner.notes)? {
             let former_hosts =
@@ -88,8 +89,12 @@ impl Agent {
         Ok(())
     }
 
-    async fn locate_original(&self, backup: &VmBackup) -> ApiResult<OriginalNodes> {
-        let id = &backup.id.uuid;
+    /// Finds the nodes that may have a guest which was on `origin`. A stale original does not count.
+    pub(in crate::api::guests::vms) async fn locate_original(
+        &self,
+        id: &VmId,
+        origin: Option<NodeId>,
+    ) -> ApiResult<OriginalNodes> {
         let key = GuestKey { engine: id.engine(), key: id.to_string() };
         let membership = require_membership(&self.node)?;
         let uuid = id.to_string();
@@ -99,7 +104,6 @@ impl Agent {
         .await?;
 
         // A host can die before the index lists its new guest.
-        let origin = backup.origin.node_id.parse::<NodeId>().ok();
         let is_indexed = indexed.iter().any(|node| !stale.contains(node));
         // The guest may just have been removed.
         for node in indexed.iter().chain(&origin) {
@@ -136,7 +140,7 @@ impl Agent {
 
     /// Returns the nodes whose permissions and tags follow the guest. Whoever administers a member can
     /// write a rule for any UUID on it, so a member counts only if it is known to have had the guest.
-    fn former_hosts(
+    pub(in crate::api::guests::vms) fn former_hosts(
         &self,
         visibility: &VisibilityFilter,
         id: &VmId,
@@ -227,7 +231,7 @@ fn is_itself(
 }
 
 /// Returns the pool that the replica has for the guest under one of `hosts`, or else the saved one.
-fn former_pool(
+pub(in crate::api::guests::vms) fn former_pool(
     visibility: &VisibilityFilter,
     id: &VmId,
     hosts: &[NodeId],

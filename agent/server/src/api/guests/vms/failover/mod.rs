@@ -2,6 +2,7 @@
 
 mod orphans;
 mod recover;
+mod replicas;
 mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};

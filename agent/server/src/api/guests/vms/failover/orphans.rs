@@ -24,9 +24,9 @@ use crate::api::guests::vms::AUDIT;
 use crate::api::guests::vms::planner::{ALL_STORAGES, storage_path};
 use crate::api::{Agent, VisibilityFilter};
 
-/// A VM that has a record on a storage.
+/// A VM that has a record on a storage, or a replica on this node.
 pub(super) struct Candidate {
-    pub(super) stored: StoredVm,
+    pub(super) source: DiskSource,
     pub(super) listed: RecoverableVm,
     /// The node of this cluster that the record names.
     pub(super) owner: Option<NodeId>,
@@ -36,8 +36,21 @@ pub(super) struct Candidate {
     pub(super) hosts: BTreeSet<NodeId>,
     /// Those of `hosts` whose permissions and tags follow the VM.
     pub(super) former_hosts: BTreeSet<NodeId>,
-    /// Whether the record may have been written by another cluster.
-    pub(super) may_be_foreign: bool,
+}
+
+/// Where a recovery finds the disks of a VM.
+pub(super) enum DiskSource {
+    /// Beside its record.
+    Record {
+        stored: StoredVm,
+        /// Whether the record may have been written by another cluster.
+        may_be_foreign: bool,
+    },
+    /// In its replica.
+    Replica {
+        /// The nodes that may return with the VM.
+        stale_hosts: BTreeSet<NodeId>,
+    },
 }
 
 /// The cluster, as this node sees it.
@@ -144,13 +157,15 @@ impl ClusterView<'_> {
             owner_state: self.state_of(owner),
             needs_root: may_be_foreign || stored.has_adopted_disks,
             warnings: stored.warnings.clone(),
+            replica: None,
         };
 
         // Whoever administers a member can write a rule for any UUID on it. A former member may be
         // an earlier identity of the owner.
         let mut former_hosts = hosts.clone();
         former_hosts.retain(|host| Some(*host) == owner || !self.roster.is_current(host));
-        Candidate { stored, listed, owner, holder, hosts, former_hosts, may_be_foreign }
+        let source = DiskSource::Record { stored, may_be_foreign };
+        Candidate { source, listed, owner, holder, hosts, former_hosts }
     }
 
     fn find_owner(&self, stored: &StoredVm, hosts: &BTreeSet<NodeId>) -> Option<NodeId> {
@@ -174,19 +189,24 @@ impl ClusterView<'_> {
 
     fn state_of(&self, node: Option<NodeId>) -> OwnerState {
         let Some(node) = node else { return OwnerState::Unknown };
-        match self.states.get(&node) {
-            Some(MemberState::Alive) => OwnerState::Online,
-            Some(MemberState::Down) => OwnerState::Down,
-            Some(MemberState::Left | MemberState::Removed) | None => OwnerState::Removed,
-            Some(_) => OwnerState::Suspect,
-        }
+        owner_state(self.states.get(&node))
+    }
+}
+
+/// Converts the state of a node of this cluster. A former member has none.
+pub(super) fn owner_state(state: Option<&MemberState>) -> OwnerState {
+    match state {
+        Some(MemberState::Alive) => OwnerState::Online,
+        Some(MemberState::Down) => OwnerState::Down,
+        Some(MemberState::Left | MemberState::Removed) | None => OwnerState::Removed,
+        Some(_) => OwnerState::Suspect,
     }
 }
 
 impl Candidate {
     /// Checks that the caller may see and recover the VM on its owner, and is denied that nowhere.
     pub(super) fn authorize(&self, visibility: &VisibilityFilter) -> ApiResult<()> {
-        let uuid = &self.stored.id;
+        let uuid = &self.listed.uuid;
         for privilege in [AUDIT, Privilege::GuestRecover] {
             // Unless the cluster confirms the record's owner, the record grants nothing.
             match self.owner.filter(|owner| self.hosts.contains(owner)) {
@@ -207,7 +227,7 @@ impl Candidate {
     ) -> ApiResult<()> {
         for host in self.hosts.iter().chain(&self.owner) {
             let host = host.to_string();
-            visibility.check_not_denied(privilege.on(vm_resource(&host, &self.stored.id)))?;
+            visibility.check_not_denied(privilege.on(vm_resource(&host, &self.listed.uuid)))?;
         }
         Ok(())
     }

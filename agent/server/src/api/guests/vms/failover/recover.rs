@@ -9,9 +9,11 @@ use peerage_api::guests::recovery::{
 };
 use peerage_api::guests::vms::{ImageRef, VmDetails, VmId, VmTask, vm_resource};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_guest::vm::replica::ReplicaRequest;
 use peerage_guest::vm::{OwnershipRequest, Takeover, VmRequest};
 
-use super::orphans::Candidate;
+use super::orphans::{Candidate, DiskSource};
+use super::replicas::newer_replica_note;
 use crate::api::failure::{failed_error, refused_error};
 use crate::api::guests::vms::planner::{ALL_NETWORKS, Planner};
 use crate::api::{Agent, Serve, Target, VisibilityFilter};
@@ -31,7 +33,8 @@ impl Serve<ListRecoverableVms> for Agent {
         }
 
         let visibility = self.visibility_filter(caller);
-        let (candidates, problems) = self.find_candidates(&visibility, LIST_TIMEOUT).await?;
+        let (mut candidates, problems) = self.find_candidates(&visibility, LIST_TIMEOUT).await?;
+        self.add_replica_candidates(&visibility, None, &mut candidates).await?;
         let mut vms = Vec::new();
         for candidate in candidates {
             if candidate.holder.is_none() && candidate.authorize(&visibility).is_ok() {
@@ -45,15 +48,29 @@ impl Serve<ListRecoverableVms> for Agent {
 
 impl Serve<RecoverVm> for Agent {
     async fn serve(&self, caller: &Caller, request: RecoverVm) -> ApiResult<VmTask> {
-        if let Target::There(other) = self.resolve_target(&request.node)? {
-            let request = RecoverVm { node: other.id.to_string(), ..request };
-            return self.ask(caller, other, &request).await;
-        }
-
+        let node = self.resolve_node_id(&request.node)?;
+        // The node that gets a forwarded request cannot ask the others.
+        let replicas = self.fetch_rival_replicas(caller, &request.uuid).await?;
+        let mut task = match self.resolve_target(&request.node)? {
+            Target::Here => self.recover_vm_here(caller, request).await?,
+            Target::There(other) => {
+                let request = RecoverVm { node: other.id.to_string(), ..request };
+                self.ask(caller, other, &request).await?
+            }
+        };
         let visibility = self.visibility_filter(caller);
-        let candidate = self.find_candidate(&visibility, &request.uuid).await?;
+        task.notes.extend(newer_replica_note(&visibility, &replicas, node, &task.plan));
+        Ok(task)
+    }
+}
+
+impl Agent {
+    async fn recover_vm_here(&self, caller: &Caller, request: RecoverVm) -> ApiResult<VmTask> {
+        let visibility = self.visibility_filter(caller);
+        let (candidate, problems) = self.find_candidate(&visibility, &request.uuid).await?;
         candidate.authorize(&visibility)?;
         let mut planner = Planner::new(self, caller, &[ALL_NETWORKS.to_owned()]).await?;
+        planner.set_kind(request.uuid.kind());
         planner.apply_deny_rules_of(&request.uuid);
         if candidate.check_not_denied(&visibility, Privilege::GuestPassthrough).is_err() {
             planner.withhold_devices();
@@ -61,12 +78,23 @@ impl Serve<RecoverVm> for Agent {
         self.check_owner_is_gone(&candidate, &request)?;
         planner.notes.extend(self.check_not_cut_off(&candidate, &request, &visibility)?);
 
-        let order = Takeover {
-            vm: candidate.stored.clone(),
-            may_be_foreign: candidate.may_be_foreign,
-            options: request.options.clone(),
+        let options = request.options.clone();
+        let order = match &candidate.source {
+            DiskSource::Record { stored, may_be_foreign } => {
+                let order =
+                    Takeover { vm: stored.clone(), may_be_foreign: *may_be_foreign, options };
+                VmRequest::Ownership(OwnershipRequest::TakeOver(Box::new(order)))
+            }
+            DiskSource::Replica { stale_hosts } => {
+                self.plan_promotion(&visibility, &candidate, stale_hosts, &mut planner)?;
+                if let Some(problem) = problems.first() {
+                    planner.notes.push(format!(
+                        "a storage that cannot be read may have the VM's current disks: {problem}"
+                    ));
+                }
+                VmRequest::Replica(ReplicaRequest::Promote(request.uuid.clone(), options))
+            }
         };
-        let order = VmRequest::Ownership(OwnershipRequest::TakeOver(Box::new(order)));
         let plan = planner.plan(&order).await?;
         check_devices(&planner, &plan).await?;
         if request.options.start || plan.onboot {
@@ -81,21 +109,27 @@ impl Serve<RecoverVm> for Agent {
         }
         Ok(planner.submit(order, plan, request.dry_run).await)
     }
-}
 
-impl Agent {
-    /// Finds a VM's record. It waits for a blocked storage only if no other has the record.
+    /// Finds a VM's record or else its replica, and returns the storages' problems too. It waits for a
+    /// blocked storage only if no other has the record.
     async fn find_candidate(
         &self,
         visibility: &VisibilityFilter,
         uuid: &VmId,
-    ) -> Result<Candidate, ApiError> {
+    ) -> ApiResult<(Candidate, Vec<String>)> {
         let (mut candidates, mut problems) = self.find_candidates(visibility, LIST_TIMEOUT).await?;
-        if !problems.is_empty() && candidates.iter().all(|vm| vm.stored.id != *uuid) {
+        if !problems.is_empty() && candidates.iter().all(|vm| vm.listed.uuid != *uuid) {
             (candidates, problems) = self.find_candidates(visibility, LEASE_BREAK_TIMEOUT).await?;
         }
-        let found = candidates.into_iter().find(|vm| vm.stored.id == *uuid);
-        found.ok_or_else(|| self.no_record_error(&problems))
+        self.add_replica_candidates(visibility, Some(uuid), &mut candidates).await?;
+        if let Some(found) = candidates.into_iter().find(|vm| vm.listed.uuid == *uuid) {
+            return Ok((found, problems));
+        }
+        match self.replica_elsewhere_error(visibility, uuid).await {
+            Some(error) if problems.is_empty() => Err(error),
+            Some(error) => Err(error.hint(problems.join("; "))),
+            None => Err(self.no_record_error(&problems)),
+        }
     }
 
     fn no_record_error(&self, problems: &[String]) -> ApiError {
@@ -130,7 +164,10 @@ impl Agent {
             return Ok(());
         }
 
+        let is_replica = candidate.listed.replica.is_some();
         match candidate.listed.owner_state {
+            // It has answered that it no longer has the VM.
+            OwnerState::Online if is_replica => Ok(()),
             OwnerState::Online => Err(refused_error(format!(
                 "{owner} owns {name} and is online: recover it on that node, and then migrate it"
             ))),
@@ -140,9 +177,13 @@ impl Agent {
             }
             _ if request.owner_is_off || request.dry_run => Ok(()),
             _ => {
-                let message = format!(
-                    "{name} may still run on {owner}, and a second copy would destroy its disks"
-                );
+                let message = if is_replica {
+                    format!("{name} may still run on {owner}, and two copies would diverge")
+                } else {
+                    format!(
+                        "{name} may still run on {owner}, and a second copy would destroy its disks"
+                    )
+                };
                 let error = refused_error(message).hint(
                     "make sure that the host is powered off, and confirm that with --owner-is-off",
                 );

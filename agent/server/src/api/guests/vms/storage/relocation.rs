@@ -179,7 +179,8 @@ impl PathChange {
         };
 
         let mut followers = Vec::new();
-        for vm in vms.into_iter().filter(|vm| self.must_follow(vm)) {
+        // A replica follows with its next round.
+        for vm in vms.into_iter().filter(|vm| !vm.is_replica && self.must_follow(vm)) {
             let Some(uuid) = vm.id else {
                 let message = format!("a VM of {name} that you may not see uses the storage");
                 return Err(ApiError::new(ErrorCode::Forbidden, message)
