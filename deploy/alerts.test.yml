@@ -55,3 +55,15 @@ tests:
         exp_alerts:
           - exp_labels: {guest: db, severity: critical}
             exp_annotations: {summary: db has crashed.}
+
+  - name: only a replica that stays late raises its alert
+    interval: 5m
+    input_series:
+      - {series: 'peerage_guest_replica_late{instance="b", guest="web"}', values: 0 0 1 0}
+      - {series: 'peerage_guest_replica_late{instance="b", guest="db"}', values: 0 1 1 1}
+    alert_rule_test:
+      - alertname: PeerageReplicaLate
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {instance: b, guest: db, severity: warning}
+            exp_annotations: {summary: 'The replica of db on b is late; `peerage guest replicate` shows why.'}

@@ -64,3 +64,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'No node has seen the backup of {{ $labels.guest }} for six hours; check its storage.'
+      - alert: PeerageReplicaLate
+        expr: peerage_guest_replica_late == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The replica of {{ $labels.guest }} on {{ $labels.instance }} is late; `peerage guest replicate` shows why.'

@@ -5,129 +5,27 @@
 //! seconds for timestamps.
 
 use std::fmt::Write;
+use std::sync::LazyLock;
 
 use peerage_api::cluster::members::{Member, MemberState};
+use peerage_api::guests::replication::KeptReplica;
 use peerage_inventory::{Health, State};
 use peerage_monitor_proto::metrics;
 use peerage_monitor_proto::resources::Figure;
 use peerage_types::notice::NoticeTopic;
 
-use super::guests::to_seconds;
+use super::guests::GUEST_METRICS;
 use super::host::{HostSnapshot, Sample};
-use crate::api::{GuestMetrics, MetricsSnapshot};
+use super::metric::{Metric, MetricKind, Source, counter, gauge, host_gauge, labelled_sample};
+use crate::api::MetricsSnapshot;
 
-/// The label whose value is the name of a libvirt VM.
-pub(super) const VM_LABEL: &str = "vm";
+/// All metrics, in output order.
+pub static METRICS: LazyLock<Vec<Metric>> =
+    LazyLock::new(|| [NODE_METRICS, GUEST_METRICS].concat());
 
-/// The label whose value is a [`GuestMetrics::label`].
-pub(super) const GUEST_LABEL: &str = "guest";
-
-/// The Prometheus type of a metric.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum MetricKind {
-    /// A value that only increases, and resets when the agent starts.
-    Counter,
-    /// A value that can increase and decrease.
-    Gauge,
-}
-
-impl MetricKind {
-    /// Returns the type's name in the text format.
-    pub const fn word(self) -> &'static str {
-        match self {
-            Self::Counter => "counter",
-            Self::Gauge => "gauge",
-        }
-    }
-}
-
-/// A metric of this node.
-pub struct Metric {
-    /// The metric's name.
-    pub name: &'static str,
-    /// Counter or gauge.
-    pub kind: MetricKind,
-    /// The label that distinguishes its series, or `None` if it has only one.
-    pub label: Option<&'static str>,
-    /// The one-sentence help text.
-    pub help: &'static str,
-    read: Source,
-}
-
-/// The function that reads a metric's samples.
-enum Source {
-    Agent(fn(&MetricsSnapshot) -> Vec<Sample>),
-    Host(fn(&HostSnapshot) -> Vec<Sample>),
-    Guest(fn(&GuestMetrics) -> Option<f64>),
-}
-
-impl Metric {
-    fn samples(&self, snapshot: &MetricsSnapshot, host: Option<&HostSnapshot>) -> Vec<Sample> {
-        match self.read {
-            Source::Agent(read) => read(snapshot),
-            Source::Host(read) => host.map(read).unwrap_or_default(),
-            Source::Guest(read) => {
-                let guests = snapshot.managed_guests.iter();
-                guests
-                    .filter_map(|guest| Some(labelled_sample(&guest.label, read(guest)?)))
-                    .collect()
-            }
-        }
-    }
-}
-
-const fn gauge(
-    name: &'static str,
-    label: Option<&'static str>,
-    help: &'static str,
-    read: fn(&MetricsSnapshot) -> Vec<Sample>,
-) -> Metric {
-    Metric { name, kind: MetricKind::Gauge, label, help, read: Source::Agent(read) }
-}
-
-const fn host_gauge(
-    name: &'static str,
-    label: Option<&'static str>,
-    help: &'static str,
-    read: fn(&HostSnapshot) -> Vec<Sample>,
-) -> Metric {
-    Metric { name, kind: MetricKind::Gauge, label, help, read: Source::Host(read) }
-}
-
-const fn guest_gauge(
-    name: &'static str,
-    help: &'static str,
-    read: fn(&GuestMetrics) -> Option<f64>,
-) -> Metric {
-    let label = Some(GUEST_LABEL);
-    Metric { name, kind: MetricKind::Gauge, label, help, read: Source::Guest(read) }
-}
-
-const fn vm_counter(
-    name: &'static str,
-    help: &'static str,
-    read: fn(&HostSnapshot) -> Vec<Sample>,
-) -> Metric {
-    Metric {
-        name,
-        kind: MetricKind::Counter,
-        label: Some(VM_LABEL),
-        help,
-        read: Source::Host(read),
-    }
-}
-
-const fn counter(
-    name: &'static str,
-    help: &'static str,
-    read: fn(&MetricsSnapshot) -> Vec<Sample>,
-) -> Metric {
-    Metric { name, kind: MetricKind::Counter, label: None, help, read: Source::Agent(read) }
-}
-
-/// All metrics, in output order. A row has the name, the label, the help text, and a function that
-/// reads the samples from the agent's snapshot (`a`), the host's (`h`) or a guest's (`g`).
-pub const METRICS: &[Metric] = &[
+/// The metrics of the node. A row has the name, the label, the help text, and a function that reads
+/// the samples from the agent's snapshot (`a`) or the host's (`h`).
+const NODE_METRICS: &[Metric] = &[
     gauge("peerage_build_info", Some("version"), "Always 1; the label is the version.", |a| {
         vec![labelled_sample(&a.status.version, 1)]
     }),
@@ -453,88 +351,6 @@ pub const METRICS: &[Metric] = &[
         "Size of each active storage.",
         |h| h.storages(|usage| usage.total),
     ),
-    guest_gauge(
-        "peerage_guest_running",
-        "1 if a VM or a container of peerage is running, otherwise 0.",
-        |g| g.is_in_state(State::Running),
-    ),
-    guest_gauge("peerage_guest_crashed", "1 if the guest has crashed, otherwise 0.", |g| {
-        g.is_in_state(State::Crashed)
-    }),
-    guest_gauge(
-        "peerage_guest_cpu_usage_ratio",
-        "CPU time that the guest uses, where 1 is one CPU of the host.",
-        |g| Some(g.guest.cpu_percent? / 100.0),
-    ),
-    guest_gauge("peerage_guest_memory_bytes", "Memory of the host that the guest uses.", |g| {
-        Some(g.guest.memory_bytes? as f64)
-    }),
-    guest_gauge(
-        "peerage_guest_backup_state",
-        "State of the guest's backups: 0 ok, 1 scheduled, 2 due, 3 unprotected, 4 uncovered, \
-         5 overdue, 6 missing, 7 failed.",
-        GuestMetrics::backup_state,
-    ),
-    guest_gauge(
-        "peerage_guest_backup_protected",
-        "1 if the guest has a backup that would outlast the loss of its disks, otherwise 0.",
-        |g| Some(f64::from(g.backups.as_ref()?.is_protected())),
-    ),
-    guest_gauge(
-        "peerage_guest_backup_time_seconds",
-        "Time of the guest's newest good backup, in Unix seconds; one that protects it is preferred.",
-        |g| g.backup_time(|last| last.time_ms),
-    ),
-    guest_gauge(
-        "peerage_guest_backup_seen_time_seconds",
-        "When the files of that backup were last seen, in Unix seconds.",
-        |g| g.backup_time(|last| last.seen_ms),
-    ),
-    guest_gauge(
-        "peerage_guest_backup_verified_time_seconds",
-        "When the checksums of that backup were last compared, in Unix seconds.",
-        |g| g.backup_time(|last| last.verified_ms),
-    ),
-    guest_gauge(
-        "peerage_guest_backup_booted_time_seconds",
-        "When a backup of the guest last passed a boot test, in Unix seconds.",
-        |g| g.backups.as_ref()?.booted_ms.map(to_seconds),
-    ),
-    host_gauge("peerage_vm_cores", Some(VM_LABEL), "Cores of each running libvirt VM.", |h| {
-        h.vms(|vm| Some(vm.cores.into()))
-    }),
-    host_gauge(
-        "peerage_vm_memory_total_bytes",
-        Some(VM_LABEL),
-        "Size of the memory of each running libvirt VM.",
-        |h| h.vms(|vm| Some(vm.memory_bytes)),
-    ),
-    host_gauge(
-        "peerage_vm_memory_used_bytes",
-        Some(VM_LABEL),
-        "Memory that the guest uses, without caches; absent if it reports none.",
-        |h| h.vms(|vm| vm.memory_used_bytes),
-    ),
-    vm_counter(
-        "peerage_vm_disk_read_bytes_total",
-        "Bytes that the VM has read from its disks.",
-        |h| h.vms(|vm| Some(vm.totals?.disk_read)),
-    ),
-    vm_counter(
-        "peerage_vm_disk_written_bytes_total",
-        "Bytes that the VM has written to its disks.",
-        |h| h.vms(|vm| Some(vm.totals?.disk_write)),
-    ),
-    vm_counter(
-        "peerage_vm_network_received_bytes_total",
-        "Bytes that the VM's network cards have received.",
-        |h| h.vms(|vm| Some(vm.totals?.net_in)),
-    ),
-    vm_counter(
-        "peerage_vm_network_sent_bytes_total",
-        "Bytes that the VM's network cards have sent.",
-        |h| h.vms(|vm| Some(vm.totals?.net_out)),
-    ),
 ];
 
 /// The member states for which the `peerage_members` metric reports a count.
@@ -550,10 +366,6 @@ fn single_sample(value: impl ToString) -> Vec<Sample> {
     vec![(String::new(), value.to_string())]
 }
 
-fn labelled_sample(label: &str, value: impl ToString) -> Sample {
-    (label.to_owned(), value.to_string())
-}
-
 fn count_members(snapshot: &MetricsSnapshot, counts: impl Fn(&&Member) -> bool) -> usize {
     snapshot.members.iter().filter(counts).count()
 }
@@ -563,19 +375,22 @@ fn is_in_sync(member: &Member, snapshot: &MetricsSnapshot) -> bool {
 }
 
 /// Renders the metrics in the Prometheus text format, without the samples for whose label and its value
-/// `is_hidden` returns true.
+/// `is_hidden` returns true. `replicas` must have only those that the caller may see.
 pub(super) fn render_prometheus_text(
     snapshot: &MetricsSnapshot,
     host: Option<&HostSnapshot>,
+    replicas: &[KeptReplica],
     is_hidden: impl Fn(&str, &str) -> bool,
 ) -> String {
     let mut text = String::new();
-    for metric in METRICS {
+    for metric in METRICS.iter() {
         let Metric { name, kind, label, help, .. } = metric;
-        let mut samples = metric.samples(snapshot, host);
-        samples.retain(|(label_value, _)| {
-            label_value.is_empty() || !is_hidden(label.unwrap_or_default(), label_value)
-        });
+        let mut samples = metric.samples(snapshot, host, replicas);
+        if !matches!(metric.read, Source::Replica(_)) {
+            samples.retain(|(label_value, _)| {
+                label_value.is_empty() || !is_hidden(label.unwrap_or_default(), label_value)
+            });
+        }
         if samples.is_empty() {
             continue;
         }
@@ -598,10 +413,11 @@ pub(super) fn render_prometheus_text(
 pub(super) fn collect_samples(
     snapshot: &MetricsSnapshot,
     host: Option<&HostSnapshot>,
+    replicas: &[KeptReplica],
 ) -> Vec<metrics::Sample> {
     let mut samples = Vec::new();
-    for metric in METRICS {
-        for (label_value, value) in metric.samples(snapshot, host) {
+    for metric in METRICS.iter() {
+        for (label_value, value) in metric.samples(snapshot, host, replicas) {
             let Ok(value) = value.parse() else { continue };
             samples.push(metrics::Sample {
                 name: metric.name,

@@ -7,6 +7,7 @@
 
 mod guests;
 mod host;
+mod metric;
 mod metrics;
 
 use std::sync::Arc;
@@ -18,10 +19,12 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-pub use metrics::{METRICS, Metric, MetricKind};
+pub use metric::{Metric, MetricKind};
+pub use metrics::METRICS;
 use peerage_access::RequestContext;
 use peerage_access_proto::{Privilege, Resource};
 use peerage_api::ApiError;
+use peerage_api::guests::vms::vm_resource;
 use peerage_apply::MetricsSource;
 use peerage_monitor_proto::metrics::Report;
 use serde_json::json;
@@ -62,8 +65,9 @@ pub fn meter(agent: Agent) -> MetricsSource {
         let agent = agent.clone();
         Box::pin(async move {
             let snapshot = agent.metrics().await?;
-            let samples =
-                metrics::collect_samples(&snapshot, HostSnapshot::of(agent.resources()).as_ref());
+            let host = HostSnapshot::of(agent.resources());
+            let replicas = agent.vms().known_replicas();
+            let samples = metrics::collect_samples(&snapshot, host.as_ref(), &replicas);
             let (node, datacenter) = agent.names();
             let datacenter = datacenter.unwrap_or_default();
             Ok(Report { datacenter, node, started_ms, at_ms: agent.now_ms(), samples })
@@ -99,10 +103,15 @@ async fn serve_health_check(State(state): State<MonitoringState>) -> Response {
 impl MonitoringState {
     async fn metrics_response(&self, context: &RequestContext) -> Result<Response, ApiError> {
         let mut visibility = None;
+        let mut replicas = self.agent.vms().known_replicas();
         if !self.is_open {
             let policy = self.agent.sign_in().rights().policy();
             let caller = require_caller(context)?;
             authorize(&policy, &caller, Privilege::DataCenterAudit.on(Resource::Root))?;
+            replicas.retain(|replica| {
+                let guest = vm_resource(&replica.source_id, &replica.uuid);
+                authorize(&policy, &caller, Privilege::GuestAudit.on(guest)).is_ok()
+            });
             visibility = Some(VisibilityFilter::new(policy, caller));
         }
         // Collect the metrics at most once a second, regardless of the number of clients.
@@ -116,18 +125,19 @@ impl MonitoringState {
             },
         };
         let CachedMetrics { agent, host, .. } = cache.insert(cached);
-        let text = metrics::render_prometheus_text(agent, host.as_ref(), |label, value| {
-            let Some(visibility) = &visibility else { return false };
-            if label == metrics::GUEST_LABEL {
-                let found = agent.managed_guests.iter().find(|guest| guest.label == value);
-                return !found.is_some_and(|found| visibility.is_visible(&found.guest));
-            }
-            if label != metrics::VM_LABEL {
-                return names_denied_object(visibility, label, value);
-            }
-            let vm = host.as_ref().and_then(|host| host.vm_named(value));
-            !vm.is_some_and(|vm| visibility.is_visible(vm))
-        });
+        let text =
+            metrics::render_prometheus_text(agent, host.as_ref(), &replicas, |label, value| {
+                let Some(visibility) = &visibility else { return false };
+                if label == metric::GUEST_LABEL {
+                    let found = agent.managed_guests.iter().find(|guest| guest.label == value);
+                    return !found.is_some_and(|found| visibility.is_visible(&found.guest));
+                }
+                if label != metric::VM_LABEL {
+                    return names_denied_object(visibility, label, value);
+                }
+                let vm = host.as_ref().and_then(|host| host.vm_named(value));
+                !vm.is_some_and(|vm| visibility.is_visible(vm))
+            });
         Ok(([(CONTENT_TYPE, TEXT_FORMAT)], text).into_response())
     }
 }
