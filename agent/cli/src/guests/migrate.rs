@@ -27,7 +27,7 @@ pub struct MigrateArgs {
     /// Guests as [NODE/][ENGINE:]NAME or a filter such as node:pve-1, and then the target node
     ///
     /// The last of several arguments is the target, unless it has a slash or a colon. The default is
-    /// the node with the most free memory that passes the checks.
+    /// a node that passes the checks: one with a replica, or else the one with the most free memory.
     #[arg(required = true, value_name = "GUESTS", add = guest_or_node_completer())]
     arguments: Vec<String>,
     /// Copy the disks to this storage [default: each keeps the ID of its storage]
@@ -79,7 +79,7 @@ pub enum MigrationCommand {
 
 /// Parses a size per second into KiB/s. A bare number is in KiB/s, as in Proxmox VE and in
 /// `options`.
-fn parse_rate(text: &str) -> Result<u64, ArgumentError> {
+pub(super) fn parse_rate(text: &str) -> Result<u64, ArgumentError> {
     if let Ok(kibibytes) = text.parse::<u64>() {
         return Ok(kibibytes);
     }
@@ -135,8 +135,8 @@ pub(super) async fn migrate_guest(
         && let Some(target) = &accepted.target
     {
         console.print_info(format_args!(
-            "{target} was chosen, because it has the most free memory of the nodes that pass the \
-             checks"
+            "{target} was chosen, because of the nodes that pass the checks it has a replica, or \
+             else the most free memory"
         ));
     }
 

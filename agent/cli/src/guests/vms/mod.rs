@@ -13,6 +13,7 @@ mod job;
 pub(super) mod ready;
 mod recover;
 mod remove;
+mod replication;
 mod ssh_key_check;
 
 use clap::Subcommand;
@@ -57,11 +58,11 @@ pub enum VmCommand {
     /// The source is not changed, and the copy is stopped. --dry-run lists how it would differ, and a
     /// difference that the guest can notice needs your consent. See `peerage guide import`.
     Import(Box<import::ImportArgs>),
-    /// Bring the VM of a dead host back from shared storage, or list such VMs
+    /// Bring the guest of a dead host back from shared storage or from a replica, or list such guests
     ///
     /// The VM keeps its UUID, MAC addresses, disks, tags and permissions. Without arguments, this
-    /// lists the VMs on this node's storages that no living member has. See `peerage guide
-    /// recovery`.
+    /// lists the VMs on this node's storages that no living member has, and the replicas of such
+    /// VMs. See `peerage guide recovery`.
     Recover(Box<recover::RecoverArgs>),
     /// Back up running or stopped VMs and containers, or list, verify and delete backups
     ///
@@ -76,6 +77,14 @@ pub enum VmCommand {
     /// Back up VMs and containers on a schedule
     #[command(subcommand)]
     BackupJob(Box<backups::job::BackupJobCommand>),
+    /// Keep replicas of a guest on other nodes, or show their state
+    ///
+    /// Options that are left out keep their values. Root on both hosts must have run `peerage helper
+    /// allow vms migration`. See `peerage guide replication`.
+    Replicate(Box<replication::ReplicateArgs>),
+    /// Replicate all guests that match a filter
+    #[command(subcommand)]
+    ReplicationJob(Box<replication::job::ReplicationJobCommand>),
 }
 
 pub(super) async fn run_vm_command(
@@ -93,6 +102,10 @@ pub(super) async fn run_vm_command(
         VmCommand::Restore(args) => backups::restore::restore_vm(*args, client, console).await,
         VmCommand::BackupJob(command) => {
             backups::job::run_job_command(*command, client, console).await
+        }
+        VmCommand::Replicate(args) => replication::replicate(*args, client, console).await,
+        VmCommand::ReplicationJob(command) => {
+            replication::job::run_job_command(*command, client, console).await
         }
         VmCommand::Recover(args) => recover::recover_vm(*args, client, console).await,
         VmCommand::Import(args) => import::import_vm(*args, client, console).await,

@@ -1,29 +1,40 @@
-//! `peerage guest recover`, which lists the VMs of dead hosts, and brings one back from its storage.
+//! `peerage guest recover`, which lists the VMs of dead hosts, and brings one back from its storage
+//! or from a replica.
 
 use std::any::Any;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use peerage_api::cluster::node::GetStatus;
+use peerage_api::guests::ListGuests;
 use peerage_api::guests::recovery::{
-    ListRecoverableVms, OwnerState, RecoverVm, RecoverableVm, RecoverableVms, TakeoverOptions,
+    ListRecoverableVms, OwnerState, RecoverVm, RecoverableReplica, RecoverableVm, RecoverableVms,
+    TakeoverOptions,
 };
+use peerage_api::guests::replication::{
+    GetReplication, GuestReplication, ReplicaStatus, Replication,
+};
+use peerage_api::guests::snapshots::format_time_ms;
 use peerage_api::guests::vms::{VmId, VmName};
-use peerage_api::guests::{Engine, ListGuests};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ErrorCode, HumanDuration};
 
 use super::job::{JobArgs, VmAction};
+use super::replication::{find_replicated, without_engine};
 use crate::completion::guest_completer;
 use crate::guests::selector::{select_vm, usage_error};
+use crate::output::confirm::Confirmation;
 use crate::output::table::Table;
+use crate::output::text::UNKNOWN;
 use crate::{CliResult, Client, Console};
+
+const HEADINGS: [&str; 6] = ["VM", "OWNER", "STORAGE", "UUID", "NEEDS ROOT", "REPLICA"];
 
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
     /// The VM, as [NODE/]NAME or [NODE/]UUID, where NODE is its dead owner
-    #[arg(requires = "target", add = guest_completer())]
+    #[arg(add = guest_completer())]
     guest: Option<String>,
-    /// The node that gets the VM
+    /// The node that gets the VM [default: the one with its newest replica]
     target: Option<String>,
     /// Confirm that the owner's host is powered off
     #[arg(long, requires = "guest")]
@@ -45,6 +56,8 @@ pub struct RecoverArgs {
     config: Option<PathBuf>,
     #[command(flatten)]
     job: JobArgs,
+    #[command(flatten)]
+    confirmation: Confirmation,
 }
 
 pub(super) async fn recover_vm(
@@ -52,16 +65,24 @@ pub(super) async fn recover_vm(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let node = match args.target {
-        Some(target) => target,
-        None => client.call(&GetStatus {}).await?.node.id,
+    let mut guest = args.guest;
+    let node = match (args.target, &mut guest) {
+        (Some(target), _) => target,
+        (None, Some(guest)) => {
+            let (owner, node) = find_replica_node(guest, client).await?;
+            if !guest.contains('/') {
+                *guest = format!("{owner}/{guest}");
+            }
+            node
+        }
+        (None, None) => client.call(&GetStatus {}).await?.node.id,
     };
     let list_request = ListRecoverableVms { node: node.clone() };
     let list = console.with_progress("reading the storages", client.call(&list_request)).await?;
     for problem in &list.problems {
         console.warn(problem);
     }
-    let Some(guest) = args.guest else { return print_list(&list, console) };
+    let Some(guest) = guest else { return print_list(&list, client, console).await };
     let guest = with_only_owner(&list, guest);
     let Some((owner, name)) = guest.split_once('/') else {
         let message = "name the VM with its owner, as NODE/NAME: see `peerage guest recover`";
@@ -72,6 +93,13 @@ pub(super) async fn recover_vm(
     let mut permit = None;
     let uuid = match find_listed(&list, owner, name)? {
         Some(vm) => {
+            if let Some(replica) = &vm.replica {
+                print_loss(vm, replica, client, console).await;
+                if args.owner_is_off && !args.job.dry_run {
+                    args.confirmation
+                        .ask(&format!("Recover {guest} from this replica?"), console)?;
+                }
+            }
             if vm.needs_root {
                 permit = try_permit(&list.node, &vm.uuid, args.config.as_deref(), client).await;
             }
@@ -106,12 +134,60 @@ pub(super) async fn recover_vm(
     args.job.follow_and_report(VmAction::Recover, &accepted, client, console).await
 }
 
+/// Returns the name of a VM's owner, and the ID of the node with its newest replica.
+async fn find_replica_node(text: &str, client: &Client) -> Result<(String, String), ApiError> {
+    let replication = client.call(&GetReplication { uuid: None }).await?;
+    if let Some(guest) = find_replicated(&replication.guests, text)?
+        && let Some(replica) = newest_replica(guest)
+    {
+        return Ok((guest.node.clone(), replica.node_id.clone()));
+    }
+    let message = format!("no replica of {text} was found, so name the node that gets the VM");
+    Err(usage_error(message).hint("`peerage guest recover` lists the VMs that can be recovered"))
+}
+
+/// Returns the newest complete replica on a node that the caller may see.
+fn newest_replica(guest: &GuestReplication) -> Option<&ReplicaStatus> {
+    let usable = guest
+        .replicas
+        .iter()
+        .filter(|replica| replica.age_ms.is_some() && !replica.node_id.is_empty());
+    usable.min_by_key(|replica| replica.age_ms)
+}
+
+/// Says what a recovery from this replica loses, and whether another node has a newer one.
+async fn print_loss(
+    vm: &RecoverableVm,
+    replica: &RecoverableReplica,
+    client: &Client,
+    console: &mut Console,
+) {
+    console.print_info(format_args!(
+        "the replica on {} is {} old: what {} wrote after {} will be lost",
+        replica.node,
+        HumanDuration::ms(replica.age_ms),
+        vm.name,
+        format_time_ms(replica.time_ms)
+    ));
+    for warning in &vm.warnings {
+        console.print_info(warning);
+    }
+
+    // This is only advice, so a failure does not stop the recovery.
+    if let Ok(replication) = client.call(&GetReplication { uuid: Some(vm.uuid.clone()) }).await
+        && let Some(newest) = replication.guests.first().and_then(newest_replica)
+        && newest.node != replica.node
+    {
+        console.warn(format_args!("{} has a newer replica of {}", newest.node, vm.name));
+    }
+}
+
 fn find_listed<'l>(
     list: &'l RecoverableVms,
     owner: &str,
     name: &str,
 ) -> Result<Option<&'l RecoverableVm>, ApiError> {
-    let name = name.strip_prefix("libvirt:").unwrap_or(name);
+    let name = without_engine(name);
     let mut matches = list.vms.iter().filter(|vm| {
         vm.owner.eq_ignore_ascii_case(owner) && (vm.name == name || vm.uuid.as_str() == name)
     });
@@ -136,12 +212,10 @@ fn with_only_owner(list: &RecoverableVms, name: String) -> String {
 
 /// Returns a node other than `owner` that is known to have a VM of this name.
 async fn find_other_holder(owner: &str, name: &str, client: &Client) -> Option<String> {
-    let name = name.strip_prefix("libvirt:").unwrap_or(name);
+    let name = without_engine(name);
     let guests = client.call(&ListGuests { target: String::new() }).await.ok()?;
     let vm = guests.into_iter().find(|guest| {
-        guest.engine == Engine::Libvirt
-            && guest.name == name
-            && !guest.node.eq_ignore_ascii_case(owner)
+        guest.is_manageable() && guest.name == name && !guest.node.eq_ignore_ascii_case(owner)
     })?;
     Some(vm.node)
 }
@@ -162,7 +236,7 @@ fn not_listed_error(list: &RecoverableVms, guest: &str, holder: Option<String>) 
     }
     ApiError::new(ErrorCode::NotFound, format!("{node} sees no VM {guest} that it could recover"))
         .hint(format!(
-            "`peerage guest recover --node {node}` lists them; a container comes back from its \
+            "`peerage guest recover --node {node}` lists them; a guest without a replica comes back from its \
              backup, with `peerage guest restore`"
         ))
 }
@@ -182,12 +256,20 @@ async fn try_permit(
     open_allowlist(allowlist).ok()?.permit_adoption(uuid.as_str()).ok()
 }
 
-fn print_list(list: &RecoverableVms, console: &mut Console) -> CliResult {
+async fn print_list(list: &RecoverableVms, client: &Client, console: &mut Console) -> CliResult {
     if console.wants_json() {
         return console.print_json(list);
     }
     let node = &list.node;
-    if list.vms.is_empty() {
+    let replica_rows = match client.call(&GetReplication { uuid: None }).await {
+        Ok(replication) => other_replica_rows(list, &replication),
+        Err(error) => {
+            console
+                .warn(format_args!("the replicas on other nodes are unknown: {}", error.message));
+            Vec::new()
+        }
+    };
+    if list.vms.is_empty() && replica_rows.is_empty() {
         console.print_info(format_args!(
             "no VM without a living owner was found on the storages of {node}; --node NODE reads \
              those of another node"
@@ -195,12 +277,19 @@ fn print_list(list: &RecoverableVms, console: &mut Console) -> CliResult {
         return Ok(());
     }
 
-    let mut table = Table::new(&["VM", "OWNER", "STORAGE", "UUID", "NEEDS ROOT"]);
+    let mut table = Table::new(&HEADINGS);
     for vm in &list.vms {
         let guest = format!("{}/{}", vm.owner, vm.name);
         let owner_state = vm.owner_state.as_str();
         let needs_root = if vm.needs_root { "yes" } else { "no" };
-        table.add_row([&*guest, owner_state, &vm.storage, vm.uuid.as_str(), needs_root]);
+        let replica = match &vm.replica {
+            Some(replica) => describe_replica(&replica.node, replica.age_ms),
+            None => UNKNOWN.to_owned(),
+        };
+        table.add_row([&*guest, owner_state, &vm.storage, vm.uuid.as_str(), needs_root, &replica]);
+    }
+    for row in &replica_rows {
+        table.add_row(row);
     }
     console.print_table(&table)?;
     for vm in &list.vms {
@@ -209,7 +298,42 @@ fn print_list(list: &RecoverableVms, console: &mut Console) -> CliResult {
         }
     }
     print_next_steps(list, console);
+    if !replica_rows.is_empty() {
+        console.print_info(
+            "to take a VM's newest replica, power its host off, and run `peerage guest recover VM \
+             --owner-is-off --start`",
+        );
+    }
     Ok(())
+}
+
+/// Returns a row for each replica on another node whose guest has lost its owner.
+fn other_replica_rows(
+    list: &RecoverableVms,
+    replication: &Replication,
+) -> Vec<[String; HEADINGS.len()]> {
+    let mut rows = Vec::new();
+    for guest in &replication.guests {
+        if !replication.missing.contains(&guest.node) {
+            continue;
+        }
+        for replica in guest.replicas.iter().filter(|replica| replica.node != list.node) {
+            let Some(age_ms) = replica.age_ms else { continue };
+            rows.push([
+                format!("{}/{}", guest.node, guest.name),
+                "no answer".to_owned(),
+                replica.storages.join(","),
+                guest.uuid.to_string(),
+                UNKNOWN.to_owned(),
+                describe_replica(&replica.node, age_ms),
+            ]);
+        }
+    }
+    rows
+}
+
+fn describe_replica(node: &str, age_ms: u64) -> String {
+    format!("on {node}, {} old", HumanDuration::ms(age_ms).to_compact())
 }
 
 /// Says how to recover the listed VMs, which depends on the state of their owners.

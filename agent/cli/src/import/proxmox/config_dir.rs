@@ -41,7 +41,7 @@ const UNSUPPORTED_FILES: &[(&str, &str)] = &[
     ),
     ("ha/groups.cfg", "peerage has no high availability"),
     ("ha/rules.cfg", "peerage has no high availability"),
-    ("replication.cfg", "peerage has no storage replication"),
+    ("replication.cfg", "replication jobs are not imported; see `peerage guide replication`"),
     ("mapping/", "peerage has no resource mappings"),
     ("sdn/ipams.cfg", "peerage has no IPAM"),
     ("sdn/dns.cfg", "peerage does not register guests in DNS"),
