@@ -30,6 +30,7 @@ const COMMANDS: &[(&str, Destination)] = {
         ("guest list", Section(Page::Guests)),
         ("guest backup status", Section(Page::Backup)),
         ("guest backup-job", Section(Page::Backup)),
+        ("guest replication-job", Section(Page::Replication)),
         ("guest backup list", Below(Page::Backup, "/vms", |text| text.vm_backups.vm_backups)),
         ("guest restore", Below(Page::Backup, "/vms", |text| text.vm_backups.vm_backups)),
         (

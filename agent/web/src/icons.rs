@@ -15,6 +15,7 @@ impl Icon {
     pub(super) const POOL: Self = Self("M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3");
     pub(super) const FAILOVER: Self =
         Self("M2.5 5h11M11 2.5 13.5 5 11 7.5M13.5 11h-11M5 8.5 2.5 11 5 13.5");
+    pub(super) const REPLICATION: Self = Self("M2 2h6v5H2zM8 9h6v5H8zM4 9v2.5h2M12 7V4.5h-2");
     pub(super) const CONSOLE: Self = Self("M2 3h12v10H2zM4.5 6l2 2-2 2M8 10.5h3");
     pub(super) const HARDWARE: Self =
         Self("M4 4h8v8H4zM6.5 2v2M9.5 2v2M6.5 12v2M9.5 12v2M2 6.5h2M2 9.5h2M12 6.5h2M12 9.5h2");

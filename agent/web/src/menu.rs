@@ -12,6 +12,7 @@ use peerage_api::cluster::links::ListReach;
 use peerage_api::cluster::members::{ListMembers, MemberState};
 use peerage_api::cluster_backups::schedule::GetBackupSchedule;
 use peerage_api::guests::failover::GetFailover;
+use peerage_api::guests::replication::GetReplication;
 use peerage_api::guests::snapshots::SNAPSHOT_ENGINES;
 use peerage_api::guests::{GetTree, Guest};
 use peerage_api::monitor::events::FollowEvents;
@@ -48,6 +49,7 @@ pub(super) enum Page {
     Metrics,
     Files,
     Backup,
+    Replication,
     Updates,
     Tasks,
     Events,
@@ -70,6 +72,7 @@ const MENU: [&[(Page, Icon)]; 3] = [
         (Page::Storage, Icon::STORAGE),
         (Page::Network, Icon::NETWORK),
         (Page::Backup, Icon::BACKUP),
+        (Page::Replication, Icon::REPLICATION),
         (Page::Permissions, Icon::PERMISSIONS),
         (Page::Certs, Icon::CERTIFICATES),
         (Page::Notifications, Icon::NOTIFICATIONS),
@@ -106,6 +109,7 @@ impl Page {
             Self::Metrics => "/metric-servers",
             Self::Files => "/files",
             Self::Backup => "/backup",
+            Self::Replication => "/replication",
             Self::Updates => "/updates",
             Self::Tasks => "/tasks",
             Self::Events => "/events",
@@ -132,6 +136,7 @@ impl Page {
             Self::Metrics => labels.metric_servers,
             Self::Files => labels.files,
             Self::Backup => language.messages().settings.backup,
+            Self::Replication => language.messages().replication.title,
             Self::Updates => language.messages().updates.updates,
             Self::Tasks => language.messages().tasks.tasks,
             Self::Events => labels.events,
@@ -175,6 +180,7 @@ impl Page {
             Self::Notifications => "notifications",
             Self::Files => "using-settings",
             Self::Backup => "backup",
+            Self::Replication => "replication",
             Self::Updates => "updates",
             Self::Tasks => "tasks-and-logs",
             Self::Events | Self::Metrics => "monitoring",
@@ -223,6 +229,7 @@ impl View {
             Page::Settings | Page::Conflicts => ListDocuments::PRIVILEGE,
             Page::Guests | Page::Pools => GetTree::PRIVILEGE,
             Page::Failover => GetFailover::PRIVILEGE,
+            Page::Replication => GetReplication::PRIVILEGE,
             Page::Certs => ListCerts::PRIVILEGE,
             Page::Reachability => ListReach::PRIVILEGE,
             Page::Updates => ListUpdates::PRIVILEGE,
@@ -302,7 +309,7 @@ impl View {
         self.render_menu(self.messages().guests.guest, &guest.name, &[entries])
     }
 
-    pub(super) fn guest_tabs(&self, guest: &Guest) -> [Tab; 8] {
+    pub(super) fn guest_tabs(&self, guest: &Guest) -> [Tab; 9] {
         let labels = self.messages();
         let [console, backup, logs, grants] = [
             Privilege::GuestConsole,
@@ -318,6 +325,7 @@ impl View {
             ("hardware", labels.vms.hardware, Icon::HARDWARE, guest.is_manageable()),
             ("snapshots", labels.vm_backups.snapshots, Icon::COPY, snapshots),
             ("backups", labels.vm_backups.backups, Icon::BACKUP, backup && guest.is_manageable()),
+            ("replication", labels.replication.title, Icon::REPLICATION, guest.is_manageable()),
             ("logs", labels.tasks.logs, Icon::EVENTS, logs),
             ("tasks", labels.tasks.tasks, Icon::TASKS, self.can_open(Page::Tasks)),
             ("permissions", labels.shell.permissions, Icon::PERMISSIONS, grants),
@@ -365,6 +373,7 @@ impl View {
                 self.notice_messages(NoticeTopic::Certificates).count().min(1)
             }
             Page::Failover => self.notice_messages(NoticeTopic::Failover).count().min(1),
+            Page::Replication => self.notice_messages(NoticeTopic::Replication).count().min(1),
             Page::Notifications => self.notice_messages(NoticeTopic::Notify).count(),
             Page::Updates => self.notice_messages(NoticeTopic::Rollout).count().min(1),
             _ => BTreeSet::from_iter(paths.filter(|path| Page::listing(path) == Some(page))).len(),

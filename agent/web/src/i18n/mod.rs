@@ -180,6 +180,7 @@ pub(super) struct MessageCatalog {
     pub(super) passthrough: guests::passthrough::Passthrough,
     pub(super) vm_changes: guests::vm_changes::VmChanges,
     pub(super) failover: guests::failover::Failover,
+    pub(super) replication: guests::replication::Replication,
     pub(super) vm_health: guests::vm_health::VmHealth,
 }
 
@@ -224,6 +225,7 @@ static ENGLISH: MessageCatalog = MessageCatalog {
     passthrough: guests::passthrough::ENGLISH,
     vm_changes: guests::vm_changes::ENGLISH,
     failover: guests::failover::ENGLISH,
+    replication: guests::replication::ENGLISH,
     vm_health: guests::vm_health::ENGLISH,
 };
 
@@ -268,6 +270,7 @@ static CHINESE: MessageCatalog = MessageCatalog {
     passthrough: guests::passthrough::CHINESE,
     vm_changes: guests::vm_changes::CHINESE,
     failover: guests::failover::CHINESE,
+    replication: guests::replication::CHINESE,
     vm_health: guests::vm_health::CHINESE,
 };
 

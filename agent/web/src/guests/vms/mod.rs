@@ -1,5 +1,5 @@
 //! Pages for the VMs and containers that peerage manages: Create, Hardware, Clone, Remove,
-//! Snapshots and Backups.
+//! Snapshots, Backups and Replication.
 
 mod backups;
 mod cloud_init;
@@ -18,6 +18,7 @@ mod offers;
 mod passthrough;
 mod recover;
 mod remove;
+mod replication;
 mod review;
 mod snapshots;
 mod startup;
@@ -38,6 +39,7 @@ pub(super) use self::edit::hardware::render_vm_menu;
 pub(super) use self::job::follow_job;
 pub(super) use self::recover::render_recover_button;
 pub(super) use self::summary::VmSummary;
+use crate::menu::Page;
 use crate::widgets::guest_kind::{NEW_CONTAINER_PATH, NEW_VM_PATH};
 
 pub(super) fn routes() -> Router<Agent> {
@@ -85,6 +87,15 @@ pub(super) fn routes() -> Router<Agent> {
         .route(backups::files::PATH, get(backups::files::show_files))
         .route(backups::files::DOWNLOAD_PATH, get(backups::files::download))
         .route(backups::job::PATH, get(backups::job::show_form).post(backups::job::change_job))
+        .route(
+            &vm_route("replication"),
+            get(replication::show_page).post(replication::change_policy),
+        )
+        .route(Page::Replication.path(), get(replication::jobs::show_overview))
+        .route(
+            replication::jobs::PATH,
+            get(replication::jobs::show_form).post(replication::jobs::change_job),
+        )
 }
 
 fn vm_route(page: &str) -> String {

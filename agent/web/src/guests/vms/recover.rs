@@ -11,8 +11,8 @@ use peerage_api::guests::Guest;
 use peerage_api::guests::recovery::{
     ListRecoverableVms, OwnerState, RecoverVm, RecoverableVm, RecoverableVms, TakeoverOptions,
 };
+use peerage_api::guests::replication::{GetReplication, GuestReplication, ReplicaStatus};
 use peerage_api::text::url_encoded;
-use peerage_inventory::Engine;
 use peerage_server::api::NodeOutline;
 
 use super::job::follow_vm_task;
@@ -33,7 +33,7 @@ pub(crate) fn render_recover_button(view: &View, guest: Option<&Guest>) -> Marku
     }
     match guest {
         None => html! { a.btn #recover-vms href=(PATH) { (labels.title) } },
-        Some(guest) if guest.engine == Engine::Libvirt && is_down(view, &guest.node_id) => {
+        Some(guest) if guest.is_manageable() && is_down(view, &guest.node_id) => {
             let vm = url_encoded(&guest.key, false);
             html! { a.btn.primary #recover-vm href={ (PATH) "?vm=" (vm) } { (labels.recover) } }
         }
@@ -46,11 +46,46 @@ fn is_down(view: &View, id: &str) -> bool {
 }
 
 /// Returns the online nodes on which the user may recover VMs.
-fn targets(view: &View) -> impl Iterator<Item = &NodeOutline> {
+pub(super) fn targets(view: &View) -> impl Iterator<Item = &NodeOutline> {
     view.permitted_nodes().iter().filter(|node| {
         node.state == MemberState::Alive
             && view.is_allowed(Privilege::GuestRecover.on(Resource::Node(&node.id)))
     })
+}
+
+/// Returns the URL of the form that recovers a VM on `node`.
+pub(super) fn form_url(node: &str, uuid: &str) -> String {
+    format!("{PATH}?node={}&vm={uuid}", url_encoded(node, false))
+}
+
+/// Returns whether the replica is complete, its guest's node is not online, and the user may
+/// recover VMs on its node.
+pub(super) fn can_recover_from(
+    view: &View,
+    guest: &GuestReplication,
+    replica: &ReplicaStatus,
+) -> bool {
+    let mut nodes = view.permitted_nodes().iter();
+    replica.age_ms.is_some()
+        && !nodes.any(|node| node.id == guest.node_id && node.state == MemberState::Alive)
+        && targets(view).any(|node| node.id == replica.node_id)
+}
+
+/// Returns the replicated guests, or only the `selected` one, each with the replicas from which it
+/// can be recovered, the newest first.
+async fn load_replicas(view: &View, selected: &str) -> Vec<GuestReplication> {
+    // They only lead to other nodes. The page works without them.
+    let Ok(status) = view.call(GetReplication { uuid: selected.parse().ok() }).await else {
+        return Vec::new();
+    };
+    let mut guests = status.guests;
+    for guest in &mut guests {
+        let mut replicas = std::mem::take(&mut guest.replicas);
+        replicas.retain(|replica| can_recover_from(view, guest, replica));
+        replicas.sort_by_key(|replica| replica.age_ms);
+        guest.replicas = replicas;
+    }
+    guests
 }
 
 pub(super) async fn show_page(view: View) -> Response {
@@ -58,6 +93,13 @@ pub(super) async fn show_page(view: View) -> Response {
     entries.set("start", true);
     if let Some(node) = targets(&view).next() {
         entries.set("node", &node.name);
+    }
+    if view.query_value("node").is_none()
+        && let Some(vm) = view.query_value("vm")
+        && let Some(guest) = load_replicas(&view, &vm).await.first()
+        && let Some(newest) = guest.replicas.first()
+    {
+        entries.set("node", &newest.node);
     }
     for name in ["node", "vm"] {
         if let Some(value) = view.query_value(name) {
@@ -99,10 +141,12 @@ async fn submit(view: &View, entries: &Entries) -> Result<Response, EntryError> 
 
 async fn render_page(view: &View, entries: &Entries, error: Option<&EntryError>) -> Response {
     let labels = &view.messages().vm_recovery;
-    let list = view.call(ListRecoverableVms { node: entries.raw("node").to_owned() }).await;
+    let request = ListRecoverableVms { node: entries.raw("node").to_owned() };
+    let (list, guests) = tokio::join!(view.call(request), load_replicas(view, entries.raw("vm")));
     let panels = Widgets::render_form(view, entries, error, |widgets| {
         html! {
             (render_target_choice(widgets))
+            @for guest in &guests { (render_other_replicas(view, guest, entries.raw("node"))) }
             @match &list {
                 Ok(list) => (render_vms(widgets, list, entries.raw("vm"))),
                 Err(list_error) => (view.render_error(list_error)),
@@ -130,12 +174,33 @@ fn render_target_choice(widgets: &Widgets<'_>) -> Markup {
     }
 }
 
+/// Renders a link to each node but `target` that has a replica of the guest.
+fn render_other_replicas(view: &View, guest: &GuestReplication, target: &str) -> Markup {
+    let labels = &view.messages().replication;
+    html! {
+        @for replica in guest.replicas.iter().filter(|replica| replica.node != target) {
+            @let age = view.format_duration(replica.age_ms.unwrap_or_default() / 1000);
+            p.break {
+                ((labels.replica_on)(&replica.node, &guest.name, &age)) " "
+                a.in-text href=(form_url(&replica.node, guest.uuid.as_str())) { ((labels.recover_on)(&replica.node)) }
+            }
+        }
+    }
+}
+
+fn replica_age(view: &View, vm: &RecoverableVm) -> Option<String> {
+    Some(view.format_duration(vm.replica.as_ref()?.age_ms / 1000))
+}
+
 /// Renders the form for the `selected` UUID, or else the list.
 fn render_vms(widgets: &Widgets<'_>, list: &RecoverableVms, selected: &str) -> Markup {
     let view = widgets.view;
     html! {
         (render_warnings(view, &list.problems))
         @if let Some(vm) = list.vms.iter().find(|vm| vm.uuid.as_str() == selected) {
+            @if let Some(age) = replica_age(view, vm) {
+                (render_warning(&html! { ((view.messages().replication.loses)(&vm.name, &age)) }))
+            }
             (render_warnings(view, &vm.warnings))
             (render_form(widgets, &list.node, vm))
         } @else {
@@ -168,12 +233,17 @@ fn render_row(view: &View, node: &str, vm: &RecoverableVm) -> Markup {
         OwnerState::Removed => labels.removed,
         OwnerState::Unknown => labels.unknown,
     };
-    let url = format!("{PATH}?node={}&vm={}", url_encoded(node, false), vm.uuid);
+    let url = form_url(node, vm.uuid.as_str());
     html! {
         tr {
             td.lead-c.break { b { (vm.name) } span.sub2 { (vm.uuid) } }
             td data-th=(labels.owner) { (vm.owner) span.sub2 { (state) } }
-            td data-th=(view.messages().vm_backups.storage) { (vm.storage) }
+            td data-th=(view.messages().vm_backups.storage) {
+                (vm.storage)
+                @if let Some(age) = replica_age(view, vm) {
+                    span.sub2 { ((view.messages().replication.replica_age)(&age)) }
+                }
+            }
             td { a.btn.s-btn href=(url) { (labels.recover) } }
         }
     }

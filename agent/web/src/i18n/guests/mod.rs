@@ -7,6 +7,7 @@ pub(crate) mod images;
 pub(crate) mod migration;
 pub(crate) mod pages;
 pub(crate) mod passthrough;
+pub(crate) mod replication;
 pub(crate) mod vm_backups;
 pub(crate) mod vm_changes;
 pub(crate) mod vm_health;

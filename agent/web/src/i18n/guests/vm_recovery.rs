@@ -9,7 +9,7 @@ texts! {
         target: "Target node", "目標節點";
         show: "Show its VMs", "顯示其虛擬機";
         none: "No VM without a living owner was found.", "找不到失去擁有者的虛擬機。";
-        not_found: "This node cannot recover that VM. Its owner may be online, or its disks are not on a storage of this node. A VM on a local storage needs a backup.", "此節點無法復原該虛擬機。其擁有者可能仍在線上，或其磁碟不在此節點的儲存上。位於本機儲存的虛擬機需要從備份還原。";
+        not_found: "This node cannot recover that VM. Its owner may be online, or its disks are not on a storage of this node. A VM on a local storage needs a replica or a backup.", "此節點無法復原該虛擬機。其擁有者可能仍在線上，或其磁碟不在此節點的儲存上。位於本機儲存的虛擬機需要複本或備份。";
         owner: "Owner", "擁有者";
         online: "Online, without the VM", "在線上，但沒有此虛擬機";
         suspect: "Not answering", "沒有回應";

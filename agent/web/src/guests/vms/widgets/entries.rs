@@ -13,8 +13,13 @@ use crate::widgets::input::{bad_request, non_empty};
 
 /// Pairs of a field's name in API requests and its name in the forms, where the two differ. An
 /// error from the API has the first name, and must be shown at the input with the second.
-const FORM_NAMES: [(&str, &str); 4] =
-    [("ssh_keys", "keys"), ("addresses", "ip"), ("gateways", "gateway"), ("job", "name")];
+const FORM_NAMES: [(&str, &str); 5] = [
+    ("ssh_keys", "keys"),
+    ("addresses", "ip"),
+    ("gateways", "gateway"),
+    ("job", "name"),
+    ("every_s", "every"),
+];
 
 /// The fields of a form, as text.
 #[derive(Clone, Default, Deserialize)]
