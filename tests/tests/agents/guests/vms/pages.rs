@@ -22,9 +22,16 @@ fn every_tab_has_the_header_and_the_summary_has_the_guests_own_memory() {
     assert!(between(&summary, r#"id="ids""#, "</details>").contains(&web));
     until("the list has it too", LATER, || get("/guests"), |page| page.contains(used));
 
-    for tab in
-        ["console?kind=serial", "hardware", "snapshots", "backups", "logs", "tasks", "permissions"]
-    {
+    for tab in [
+        "console?kind=serial",
+        "hardware",
+        "snapshots",
+        "backups",
+        "replication",
+        "logs",
+        "tasks",
+        "permissions",
+    ] {
         let shown = get(&format!("{page}/{tab}"));
         let header = between(&shown, r#"id="guest-head""#, "</form></dialog></div></header>");
         assert!(header.contains("Running") && header.contains(r#"id="kill""#), "{tab}: {header}");

@@ -19,6 +19,8 @@ const PAGES: &[(&str, &str)] = &[
     ("backup", "/backup"),
     ("backup-job", "/backup/job"),
     ("backup-schedule", "/backup-schedule"),
+    ("replication", "/replication"),
+    ("replication-job", "/replication/job"),
     ("node-logs", "/nodes/pve-2/logs"),
     ("node-disks", "/nodes/pve-2/disks"),
     ("node-devices", "/nodes/pve-2/devices"),

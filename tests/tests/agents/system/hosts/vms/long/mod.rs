@@ -22,6 +22,8 @@ pub(super) mod pages;
 mod power;
 mod readme;
 mod remote_cli;
+mod replication;
+mod replication_pages;
 mod reports;
 mod selections;
 mod settings;

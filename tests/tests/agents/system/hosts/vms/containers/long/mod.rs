@@ -22,6 +22,7 @@ mod images;
 mod in_doubt;
 mod operations;
 mod pages;
+mod replication;
 mod stale;
 mod story;
 
