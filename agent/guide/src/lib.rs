@@ -45,6 +45,7 @@ topics![
     "snapshots",
     "vm-backups",
     "offsite-backups",
+    "replication",
     "recovery",
     "failover",
     "consoles",
