@@ -49,6 +49,11 @@ impl Span {
         Self(Duration::from_secs(seconds).min(SPAN_MAX))
     }
 
+    /// Returns its whole seconds, or the largest number if they do not fit.
+    pub fn saturating_seconds(self) -> u32 {
+        u32::try_from(self.0.as_secs()).unwrap_or(u32::MAX)
+    }
+
     /// Returns the span as a [`Duration`].
     pub const fn duration(self) -> Duration {
         self.0

@@ -34,8 +34,11 @@ pub const CONTAINER_FORMAT: u32 = 6;
 /// The format that adds containers with high IDs, and the changes of a login that only the boothook makes.
 pub const OWNERS_FORMAT: u32 = 7;
 
+/// The format that adds failover from a replica.
+pub const REPLICA_FAILOVER_FORMAT: u32 = 8;
+
 /// The newest format that this version reads.
-pub const NEWEST_FORMAT: u32 = 7;
+pub const NEWEST_FORMAT: u32 = 8;
 
 /// A value that is stored with a format number.
 pub trait Stored {
@@ -45,6 +48,9 @@ pub trait Stored {
 
 impl Stored for VmSpec {
     fn lowest_format(&self) -> u32 {
+        if self.replica_failover().is_some() {
+            return REPLICA_FAILOVER_FORMAT;
+        }
         if lowest_format_of(&self.cloud_init) == OWNERS_FORMAT {
             return OWNERS_FORMAT;
         }

@@ -3,7 +3,7 @@
 //! The worker, a root process on the VM's host, stores the spec and renders libvirt's XML from it.
 //! An *adopted* VM was defined outside peerage, and its spec was derived from its XML.
 
-use peerage_guest::vm::failover::FailoverPolicy;
+use peerage_guest::vm::failover::{FailoverPolicy, ReplicaFailover};
 use peerage_guest::vm::hardware::FIRST_REVISION;
 use peerage_guest::vm::passthrough::{DeviceKind, DeviceName};
 use peerage_guest::vm::{ByteSize, Firmware, ImageFormat, OsType, Startup, VmId};
@@ -77,6 +77,9 @@ pub struct VmSpec {
     /// How it fails over, if it does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failover: Option<FailoverPolicy>,
+    /// Where its lease is, if it fails over from a replica. See [`Self::replica_lease_dir`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_dir: Option<StorageDir>,
     /// Whether it and its disks cannot be removed.
     pub protection: bool,
     /// Whether it is a template, whose disks never change.
@@ -557,6 +560,16 @@ impl Nic {
 }
 
 impl VmSpec {
+    /// Returns how it fails over from a replica, if it does.
+    pub fn replica_failover(&self) -> Option<&ReplicaFailover> {
+        self.failover.as_ref()?.replica.as_ref()
+    }
+
+    /// Returns the directory with its lease, if it fails over from a replica.
+    pub fn replica_lease_dir(&self) -> Option<&StorageDir> {
+        self.replica_failover().and(self.lease_dir.as_ref())
+    }
+
     /// Returns a VM without disks, cards or options.
     pub(crate) fn new(id: VmId, name: String, platform: Platform) -> Self {
         Self {
@@ -576,6 +589,7 @@ impl VmSpec {
             onboot: false,
             startup: Startup::default(),
             failover: None,
+            lease_dir: None,
             protection: false,
             template: false,
             cloud_init: None,

@@ -22,7 +22,9 @@ use std::time::Duration;
 
 use peerage_base::atomic_file::Replacement;
 use peerage_guest::vm::{VmError, VmErrorKind, VmId};
-use peerage_vm::failover::{HostId, LEASE_FORMAT, LeaseOwner, LeaseRecord, Timeouts};
+use peerage_vm::failover::{
+    HostId, LEASE_FORMAT, LeaseOwner, LeaseRecord, REPLICA_LEASE_FORMAT, Timeouts,
+};
 use peerage_vm::ownership::HostIdentity;
 use peerage_vm::spec::{FileRef, StorageDir, VmSpec};
 use peerage_vm::{Result, fail};
@@ -81,7 +83,7 @@ pub(crate) struct VmFiles {
 /// Returns the storage that has the lease of a protected VM.
 pub(crate) fn storage_of(spec: &VmSpec) -> Option<&StorageDir> {
     spec.failover.as_ref()?;
-    spec.disks.first()?.chain.volume.lease_dir()
+    spec.replica_lease_dir().or_else(|| spec.disks.first()?.chain.volume.lease_dir())
 }
 
 /// Returns whether two directories are one storage, which may have had another `is_mountpoint`.
@@ -381,7 +383,7 @@ impl Lockspace {
         let file = self.record_file(id, sequence);
         let Some(bytes) = optional(files::read_record(&file))? else { return Ok(None) };
         match serde_json::from_slice::<LeaseRecord>(&bytes) {
-            Ok(record) if record.format == LEASE_FORMAT => {
+            Ok(record) if matches!(record.format, LEASE_FORMAT | REPLICA_LEASE_FORMAT) => {
                 Ok(Some(LeaseRecord { sequence, ..record }))
             }
             _ => fail!(

@@ -14,12 +14,27 @@ use super::startup::Startup;
 /// Maximum number of a VM's preferred nodes.
 pub const PREFERRED_NODES_MAX: usize = 16;
 
+/// The lowest limit for the age of a replica, in seconds. That is two of the shortest intervals.
+pub const MAX_REPLICA_AGE_S_MIN: u32 = 30;
+
 /// How a protected VM fails over.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct FailoverPolicy {
     /// The nodes that get the first tries, in order. Any other node may follow.
     pub preferred_nodes: Vec<String>,
+    /// Set if it fails over from a replica, instead of from disks on a shared storage.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replica: Option<ReplicaFailover>,
+}
+
+/// How a VM fails over from a replica.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ReplicaFailover {
+    /// How old the replica may be when the VM's host last renews its lease, in seconds.
+    pub max_age_s: u32,
+    /// The ID of the storage with its lease.
+    pub lease_storage: String,
 }
 
 /// Whether a protected VM should run.
@@ -142,6 +157,8 @@ pub struct FailoverOrder {
     pub sequence: u64,
     /// The memory that other takeovers of this host are about to use.
     pub reserved_memory: ByteSize,
+    /// When the owner was last seen to be alive, in Unix milliseconds. `None` stands for now.
+    pub silent_since_ms: Option<u64>,
 }
 
 /// Why this host could not take a VM over, for each VM that was checked. `None` if it could.
@@ -202,6 +219,9 @@ pub struct LeaseReport {
     pub startup: Startup,
     /// The IDs of its preferred nodes.
     pub preferred_nodes: Vec<String>,
+    /// Whether it fails over from a replica.
+    #[serde(default)]
+    pub uses_replica: bool,
     /// The name of its node.
     pub node: String,
     /// The ID of its node.

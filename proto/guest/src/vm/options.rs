@@ -245,6 +245,12 @@ pub struct VmChanges {
     /// The names or IDs of the nodes that try first to take it over, in order.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub preferred_nodes: Option<Vec<String>>,
+    /// Makes it fail over from a replica that is at most this many seconds old.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_replica_age_s: Option<u32>,
+    /// The NFS 4 storage for the lease of a VM that fails over from a replica. By default the only one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lease_storage: Option<String>,
     /// Whether it and its disks are protected from removal.
     pub protection: Option<bool>,
     /// Whether its UEFI variables, TPM state and cloud-init login are also kept beside its disks,
@@ -253,7 +259,8 @@ pub struct VmChanges {
     pub store_secrets: Option<bool>,
     /// Whether it is a template, which cannot start, and can have linked clones.
     pub template: Option<bool>,
-    /// Whether to discard changes that were made with virsh.
+    /// Whether to discard changes that were made with virsh, and to turn failover from a replica off
+    /// without its lease.
     pub force: bool,
     /// The cloud-init settings to replace. Those that are null or empty stay as they are. They take
     /// effect at the next start, and the guest keeps its SSH host keys.
@@ -283,7 +290,10 @@ impl VmChanges {
 
     /// Returns whether it needs a node and a helper with the feature `ha`.
     pub fn changes_failover(&self) -> bool {
-        self.failover.is_some() || self.preferred_nodes.is_some()
+        self.failover.is_some()
+            || self.preferred_nodes.is_some()
+            || self.max_replica_age_s.is_some()
+            || self.lease_storage.is_some()
     }
 
     /// Returns whether it has an option that only a container takes.

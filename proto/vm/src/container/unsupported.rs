@@ -14,7 +14,7 @@ pub(super) fn refuse_rest<T: Serialize + Default>(rest: &T) -> Result<()> {
     // The command line ejects a CD with `--iso none`.
     let option = if field == "eject" { "iso".to_owned() } else { field.replace('_', "-") };
     match field.as_str() {
-        "failover" | "preferred_nodes" => fail_at!(
+        "failover" | "preferred_nodes" | "max_replica_age_s" | "lease_storage" => fail_at!(
             &field,
             Invalid,
             "a container has no failover: give it a backup job, and restore it on another node \

@@ -13,7 +13,8 @@ use crate::{Result, fail};
 /// The file system on which fencing has been tested.
 const TESTED_FILE_SYSTEM: &str = "nfs4";
 
-/// Returns the storage with a VM's lease: the one that has its files, or that its RBD storage names.
+/// Returns the storage with a VM's lease: the one that has its files, or that its RBD storage or its own
+/// policy names.
 ///
 /// # Errors
 /// Another host could not start the VM as it is, or the VM could not be fenced.
@@ -28,6 +29,14 @@ pub fn lease_storage(spec: &VmSpec) -> Result<&StorageDir> {
             "{name} cannot have failover together with the device {}, which belongs to its host",
             device.name
         );
+    }
+
+    // The new owner has disks of its own, which no late write of the former one can reach.
+    if spec.replica_failover().is_some() {
+        let Some(dir) = spec.replica_lease_dir() else {
+            fail!(Refused, "{name} has no lease storage")
+        };
+        return Ok(dir);
     }
 
     let mut storage: Option<&StorageDir> = None;
@@ -45,7 +54,8 @@ pub fn lease_storage(spec: &VmSpec) -> Result<&StorageDir> {
             Volume::File(_) | Volume::Logical(_) | Volume::Zvol(_) => fail!(
                 Refused,
                 "{name} cannot have failover while {disk_name} is on {}, which other nodes cannot \
-                 reach: keep its disks on one NFS 4 share, or on RBD",
+                 reach: keep its disks on one NFS 4 share, or on RBD, or add --max-replica-age to fail \
+                 over from a replica",
                 disk.chain.volume.storage_label()
             ),
         };
@@ -106,7 +116,7 @@ pub fn lease_move_error(name: impl Display) -> VmError {
 /// # Errors
 /// Its RBD storage names another storage by now, or one that this host lacks.
 pub fn check_same_lease_storage(there: &VmSpec, here: &VmSpec) -> Result<()> {
-    if there.failover.is_none() {
+    if there.failover.is_none() || there.replica_failover().is_some() {
         return Ok(());
     }
     for disk in there.disks.iter().filter(|disk| matches!(disk.chain.volume, Volume::Rbd(_))) {
@@ -134,10 +144,10 @@ fn lease_storage_id(disk: &Disk) -> Option<String> {
 /// # Errors
 /// It has a device of the host, another disk, or a disk without direct I/O.
 pub fn check_domain(spec: &VmSpec, domain: &Domain) -> Result<()> {
-    let are_disks_known = domain
-        .disks
-        .iter()
-        .all(|drive| spec.disk_with_source(&drive.path).is_some() && drive.is_direct());
+    let needs_direct_io = spec.replica_failover().is_none();
+    let are_disks_known = domain.disks.iter().all(|drive| {
+        spec.disk_with_source(&drive.path).is_some() && (drive.is_direct() || !needs_direct_io)
+    });
     if !domain.devices.is_empty() || !are_disks_known {
         fail!(
             Refused,

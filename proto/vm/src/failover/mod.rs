@@ -13,6 +13,9 @@
 //! 3. The [`LeaseRecord`] changes only by compare-and-swap, and each new holder of the lease writes
 //!    one before it acts. A late write of a former holder therefore fails, or no longer counts.
 //!
+//! A VM can also fail over from a replica. Its former owner then keeps a *diverged copy*, which it can
+//! neither start nor replicate, since it lacks the lease. No takeover ever uses such a copy.
+//!
 //! The *supervisor* (`supervision`) decides what a host tries. A wrong decision there can delay a
 //! VM, but cannot run it twice.
 
@@ -32,7 +35,8 @@ pub use fencing::{FenceStep, FenceView, may_unpin, must_fence, next_fence_step};
 pub use lease::{Goal, LeaseStep, LeaseView, WaitReason};
 pub use lockspace::LockspaceState;
 pub use record::{
-    Absence, FAILURES_MAX, HostId, LEASE_FORMAT, LeaseOwner, LeaseRecord, Protection, VmSummary,
+    Absence, FAILURES_MAX, HostId, LEASE_FORMAT, LeaseOwner, LeaseRecord, Protection,
+    REPLICA_LEASE_FORMAT, VmSummary,
 };
 pub use supervision::{Intent, LocalCopy, MigrationView, OwnerView, VmView, takeover_rank};
 pub use timeouts::Timeouts;

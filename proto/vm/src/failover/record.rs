@@ -15,6 +15,10 @@ use crate::spec::VmSpec;
 /// The format of the lease records, and of a lockspace's settings.
 pub const LEASE_FORMAT: u32 = 1;
 
+/// The format of the lease record of a VM that fails over from a replica. It keeps the hosts that know
+/// only shared disks from trying to take the VM.
+pub const REPLICA_LEASE_FORMAT: u32 = 2;
+
 /// How many crashes or failed starts in a row are followed by another start.
 pub const FAILURES_MAX: u8 = 3;
 
@@ -104,6 +108,9 @@ pub struct VmSummary {
     pub startup: Startup,
     /// The IDs of its preferred nodes.
     pub preferred_nodes: Vec<String>,
+    /// How old its replica may be, in seconds, if it fails over from one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_replica_age_s: Option<u32>,
 }
 
 impl VmSummary {
@@ -114,6 +121,7 @@ impl VmSummary {
             memory: spec.platform.memory,
             startup: spec.startup,
             preferred_nodes: spec.failover.clone().unwrap_or_default().preferred_nodes,
+            max_replica_age_s: spec.replica_failover().map(|replica| replica.max_age_s),
         }
     }
 }
@@ -127,7 +135,11 @@ impl LeaseRecord {
         wanted: WantedState,
     ) -> Self {
         Self {
-            format: LEASE_FORMAT,
+            format: if vm.max_replica_age_s.is_some() {
+                REPLICA_LEASE_FORMAT
+            } else {
+                LEASE_FORMAT
+            },
             sequence: previous.map_or(1, |record| record.sequence + 1),
             owner,
             protection: Protection::Disarmed,

@@ -192,7 +192,9 @@ impl VmView {
     /// Returns the input that ends this side of a migration, if the VM has gone elsewhere for good.
     fn input_for_lost_migration(&self) -> Option<HandoverInput> {
         let MigrationView { phase, is_peer_owner, .. } = self.migration?;
-        let is_confirmed = !self.lease.record.is_offered;
+        let record = &self.lease.record;
+        // If the new owner has the VM from a replica, this copy has writes that it lacks.
+        let is_confirmed = !record.is_offered && record.vm.max_replica_age_s.is_none();
         match phase {
             MigrationPhase::Sending | MigrationPhase::Aborting => Some(HandoverInput::Interrupted),
             MigrationPhase::Released if is_confirmed => {
@@ -217,6 +219,14 @@ impl VmView {
         let record = &self.lease.record;
         let Some(rank) = self.rank else { return false };
         if record.protection != Protection::Armed || !self.wants_leases {
+            return false;
+        }
+
+        // A takeover from a replica loses writes. That is only worth it for a VM that should run, and of
+        // which no migration's source has all data.
+        if record.vm.max_replica_age_s.is_some()
+            && (record.wanted != WantedState::Running || record.is_offered)
+        {
             return false;
         }
 

@@ -35,6 +35,7 @@ pub fn plan_clone(
         onboot: false,
         startup: Startup::default(),
         failover: None,
+        lease_dir: None,
         protection: false,
         template: false,
         ..source.clone()

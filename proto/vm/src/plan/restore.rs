@@ -129,7 +129,14 @@ fn new_vm_spec(host: &dyn PlanHost, saved: &VmSpec, options: &RestoreOptions) ->
     };
     if id == saved.id {
         let onboot = saved.onboot && !saved.template;
-        return Ok(VmSpec { name, cd: None, onboot, failover: None, ..saved.clone() });
+        return Ok(VmSpec {
+            name,
+            cd: None,
+            onboot,
+            failover: None,
+            lease_dir: None,
+            ..saved.clone()
+        });
     }
 
     let cloud_init = if saved.template {
@@ -146,6 +153,7 @@ fn new_vm_spec(host: &dyn PlanHost, saved: &VmSpec, options: &RestoreOptions) ->
         onboot: false,
         startup: Startup::default(),
         failover: None,
+        lease_dir: None,
         protection: false,
         cloud_init,
         ..saved.clone()

@@ -47,10 +47,14 @@ impl Storage {
 fn golden_files_are_read_whole() {
     let storage = Storage::new();
     assert_eq!(storage.lockspace.timeouts, Timeouts::DEFAULT);
-    assert!(storage.write(&storage.read().successor()));
+    for (sequence, golden) in [(1, GOLDEN_RECORD), (3, include_str!("../../golden/lease-2.json"))] {
+        let path = |sequence: u64| storage.path(&format!("{}.{sequence}.json", storage.id));
+        fs::write(path(sequence), golden).unwrap();
+        assert!(storage.write(&storage.read().successor()));
 
-    let written = fs::read_to_string(storage.path(&format!("{}.2.json", storage.id))).unwrap();
-    assert_eq!(written.parse::<Value>().unwrap(), GOLDEN_RECORD.parse::<Value>().unwrap());
+        let written = fs::read_to_string(path(sequence + 1)).unwrap();
+        assert_eq!(written.parse::<Value>().unwrap(), golden.parse::<Value>().unwrap());
+    }
 }
 
 #[test]

@@ -5,7 +5,9 @@ mod summary;
 use std::time::Duration;
 
 use peerage_access_proto::{Privilege, Resource};
-pub use peerage_guest::vm::failover::{FailoverPolicy, LeaseState, WantedState, WatchdogState};
+pub use peerage_guest::vm::failover::{
+    FailoverPolicy, LeaseState, ReplicaFailover, WantedState, WatchdogState,
+};
 use peerage_guest::vm::{ByteSize, VmId};
 pub use peerage_inventory::failover::Disarmament;
 use schemars::JsonSchema;

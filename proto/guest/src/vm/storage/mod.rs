@@ -168,6 +168,13 @@ impl VmStorage {
         Self { id: id.to_owned(), type_name, content, is_shared, backend }
     }
 
+    /// Returns whether it is of a kind on which failover can keep leases.
+    pub fn may_hold_leases(&self) -> bool {
+        self.is_shared
+            && matches!(self.backend, StorageBackend::Directory { .. })
+            && self.type_name != "cifs"
+    }
+
     /// Returns the ID of the storage with the leases of its VMs, if that is another one.
     pub fn lease_storage(&self) -> Option<&str> {
         let StorageBackend::Rbd(backend) = &self.backend else { return None };
