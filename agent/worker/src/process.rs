@@ -183,7 +183,7 @@ pub(crate) fn dispatch(
             backup::serve(worker, contents, request, frames)
         }
         VmRequest::Replica(ReplicaRequest::Promote(id, options)) if kind == Kind::Vm => {
-            takeover::replica::promote(worker, &id, &options).map(vm_outcome)
+            failover::recover_from_replica(worker, &id, &options).map(vm_outcome)
         }
         VmRequest::Replica(ReplicaRequest::Promote(id, options)) => {
             takeover::container::promote(worker, &id, &options).map(vm_outcome)

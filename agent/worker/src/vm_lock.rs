@@ -22,7 +22,7 @@ pub(crate) fn lock_vm(worker: &Worker, id: &VmId, mode: LockMode) -> Result<(Vm,
     let (vm, lock) = lock_definition(worker, id, mode)?;
     ownership::check_may_use(worker, id, &vm.spec.disks)?;
     if !worker.context.is_dry_run {
-        lease::require(&worker.state, &vm.spec)?;
+        lease::require_for_change(&worker.state, &vm.spec)?;
     }
     Ok((vm, lock))
 }
@@ -78,7 +78,7 @@ fn lacks_snapshots(worker: &Worker, id: &VmId) -> Result<bool> {
 pub(crate) fn finish_interrupted(worker: &Worker, id: &VmId) -> Result<()> {
     info!(vm = %id, "finishing interrupted work");
     if let Some(spec) = worker.state.read_spec(id)? {
-        lease::require(&worker.state, &spec)?;
+        lease::require_for_change(&worker.state, &spec)?;
     }
     settle(worker, id)?;
     if lacks_snapshots(worker, id)? {

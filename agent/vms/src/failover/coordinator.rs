@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use peerage_api::{ApiError, ErrorCode};
 use peerage_guest::vm::failover::{ClusterView, FailoverHost, StorageReport};
-use peerage_guest::vm::{StorageBackend, VmContext, VmStorage};
+use peerage_guest::vm::{VmContext, VmStorage};
 use peerage_helper::FILE;
 use peerage_helper::vms::{FAILOVER_MARKER, state_dir};
 use peerage_inventory::failover::{FailoverRecords, node_edit};
@@ -140,10 +140,9 @@ impl<'a> Coordinator<'a> {
         let context = self.vms.failover_context().await?;
         let mut contexts = BTreeMap::new();
         for storage in &context.storages {
-            let has_files = matches!(storage.backend, StorageBackend::Directory { .. });
             let has_disks = storage.content.iter().any(|content| content == "images")
                 || context.storages.iter().any(|rbd| rbd.lease_storage() == Some(&storage.id));
-            if storage.is_shared && has_files && has_disks && storage.type_name != "cifs" {
+            if storage.may_hold_leases() && has_disks {
                 let storages = vec![storage.clone()];
                 contexts.insert(storage.id.clone(), supervisor_context(&context, storages));
             }

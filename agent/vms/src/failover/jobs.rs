@@ -13,7 +13,7 @@ use peerage_guest::vm::failover::{
 };
 use peerage_guest::vm::{ByteSize, VmContext, VmDetails, VmErrorKind, VmEvent, VmId, VmRequest};
 use peerage_guests::ChangeCause;
-use peerage_inventory::Engine;
+use peerage_inventory::{Engine, vm_index};
 use peerage_jobs::{Completion, JobContext, JobSpec};
 use peerage_monitor_proto::tasks::{TaskRecord, warnings_in};
 use peerage_types::backoff::Backoff;
@@ -22,9 +22,9 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::Vms;
-use crate::identity::guest_key;
+use crate::identity::{commit_edits, guest_key};
 use crate::job::task_subject;
-use crate::worker::into_vm;
+use crate::worker::{into_vm, read_error};
 
 /// The name under which the tasks are recorded.
 const ACTOR: &str = "failover";
@@ -146,8 +146,13 @@ impl FailoverJobs {
             error: last.and_then(|last| last.error),
             reserved_memory: if reserves { vm.memory } else { ByteSize(0) },
         };
-        let order =
-            FailoverOrder { storage, vm: vm.id.clone(), sequence: vm.sequence, reserved_memory };
+        let order = FailoverOrder {
+            storage,
+            vm: vm.id.clone(),
+            sequence: vm.sequence,
+            reserved_memory,
+            silent_since_ms: vm.silent_since_ms,
+        };
         let work = FailoverWork {
             vms: vms.clone(),
             order,
@@ -261,6 +266,21 @@ impl FailoverWork {
         is_running.map(|_| summary)
     }
 
+    /// Marks the VM as stale on the other nodes that have it.
+    async fn mark_diverged_copies(&self) -> Result<(), ApiError> {
+        let Some(membership) = self.vms.0.node.membership() else { return Ok(()) };
+        let me = membership.me;
+        let id = self.vm.id.clone();
+        let former = self.vm.node_id.parse::<NodeId>();
+        let written = commit_edits(&membership, move |replica, _| {
+            let mut nodes = BTreeSet::from_iter(vm_index::nodes_of(replica, id.as_str()));
+            nodes.extend(former);
+            nodes.remove(&me);
+            nodes.into_iter().filter_map(|node| vm_index::stale_edit(id.as_str(), node)).collect()
+        });
+        written.await.map_err(read_error)
+    }
+
     async fn restart(&self, context: &VmContext, job: &JobContext) -> Result<String, ApiError> {
         let name = &self.vm.name;
         let reason = match self.vm.failures {
@@ -277,6 +297,13 @@ impl FailoverWork {
 
     /// Starts the VM in its turn, and returns whether it runs.
     async fn start(&self, context: &VmContext, job: &JobContext) -> Result<bool, ApiError> {
+        // Each start does this, since it may follow a takeover that was interrupted after its commit.
+        if self.vm.uses_replica
+            && let Err(error) = self.mark_diverged_copies().await
+        {
+            job.report(&error.message);
+        }
+
         let rank = self.vm.startup.rank();
         let mut queue = self.queue.subscribe();
         // The sender outlives this.

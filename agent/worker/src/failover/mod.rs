@@ -3,6 +3,7 @@
 
 mod guard;
 mod host_watch;
+mod recovery;
 mod start;
 mod stored_vms;
 mod supervisor;
@@ -15,7 +16,7 @@ use peerage_guest::vm::failover::FailoverRequest;
 use peerage_vm::Result;
 
 pub use self::guard::{GUARD, guard_main};
-pub(crate) use self::takeover::recover;
+pub(crate) use self::recovery::{recover, recover_from_replica};
 use crate::lease::checks::describe_host;
 use crate::worker::Worker;
 

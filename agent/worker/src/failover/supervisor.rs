@@ -32,7 +32,7 @@ use crate::lease::{self, sanlock};
 use crate::ownership::local::LocalIdentity;
 use crate::ownership::reading::Records;
 use crate::reboot::shutdown::is_shutting_down;
-use crate::state::TOMBSTONE;
+use crate::state::{REPLICA, TOMBSTONE};
 use crate::storage::locations;
 use crate::worker::{Worker, now_ms};
 
@@ -375,16 +375,28 @@ impl Supervisor<'_> {
             migration = Some(MigrationView { phase, is_active, is_peer_owner });
         }
 
-        let candidates = self.cluster.candidates.iter().map(String::as_str);
-        let others = candidates.filter(|node| *node != record.owner.node_id);
-        let rank = takeover_rank(id, &record.vm.preferred_nodes, &lease.host.node_id, others);
+        let preferred = &record.vm.preferred_nodes;
+        let mut others = Vec::from_iter(&self.cluster.candidates);
+        others.retain(|node| **node != record.owner.node_id);
+        let mut may_take = !self.cluster.is_in_maintenance;
+        if record.vm.max_replica_age_s.is_some() {
+            // Few nodes have a replica, so only the preferred ones are waited for.
+            others.retain(|node| preferred.contains(node));
+            may_take &= self.worker.state.has(id, REPLICA)?;
+        }
+        let rank = takeover_rank(
+            id,
+            preferred,
+            &lease.host.node_id,
+            others.into_iter().map(String::as_str),
+        );
         Ok(VmView {
             timeouts: self.lockspace.as_ref().ok_or_else(cancelled)?.timeouts,
             local: copy,
             is_running: local.running.contains(id),
             migration,
             wants_leases: is_allowed && !self.cluster.is_disarmed,
-            rank: if self.cluster.is_in_maintenance { None } else { Some(rank) },
+            rank: may_take.then_some(rank),
             owner: self.hosts.view(record.owner.host_id, seen_at.elapsed()),
             lease,
         })
@@ -407,6 +419,7 @@ impl Supervisor<'_> {
             memory: record.vm.memory,
             startup: record.vm.startup,
             preferred_nodes: record.vm.preferred_nodes.iter().map(|node| shorten(node)).collect(),
+            uses_replica: record.vm.max_replica_age_s.is_some(),
             node: shorten(&record.owner.node),
             node_id: shorten(&record.owner.node_id),
             is_own: record.names(&view.lease.host),
@@ -421,13 +434,15 @@ impl Supervisor<'_> {
     }
 
     fn describe_unenrolled(&self, spec: &VmSpec, problem: Option<String>) -> LeaseReport {
-        let VmSummary { name, memory, startup, preferred_nodes } = VmSummary::of(spec);
+        let VmSummary { name, memory, startup, preferred_nodes, max_replica_age_s } =
+            VmSummary::of(spec);
         LeaseReport {
             id: spec.id.clone(),
             name,
             memory,
             startup,
             preferred_nodes,
+            uses_replica: max_replica_age_s.is_some(),
             node: self.worker.context.node.clone(),
             node_id: self.worker.context.node_id.clone(),
             is_own: true,

@@ -1,10 +1,9 @@
-//! Takes a protected VM over: under its lease, or on an operator's word that its host is off.
+//! Takes a protected VM over under its lease, from its shared disks or from a replica.
 //!
 //! [`crate::takeover`] brings the VM here. The lease record changes first, in its commit. After a
 //! crash in between, that record names a host without the VM, which then repeats the takeover.
 
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use peerage_guest::vm::failover::{FailoverOrder, Obstacles, WantedState};
 use peerage_guest::vm::{
@@ -18,7 +17,7 @@ use tracing::{info, warn};
 
 use super::stored_vms::{StoredVms, find_one};
 use crate::lease::checks::check_storage;
-use crate::lease::lockspace::Lockspace;
+use crate::lease::lockspace::{Lockspace, is_same_storage};
 use crate::lease::marks::{Flag, Marks};
 use crate::lease::{self, Lease};
 use crate::migration::{self, VmHandover};
@@ -28,14 +27,13 @@ use crate::ownership::{self, has_all_volumes};
 use crate::state::{LOCK_TIMEOUT, TOMBSTONE, migration_journal};
 use crate::storage::locations;
 use crate::system::memory::free_memory;
+use crate::takeover::replica::ReplicaPlan;
 use crate::takeover::{self, Plan};
 use crate::vm::{Vm, spec_details};
-use crate::worker::Worker;
+use crate::worker::{Worker, now_ms};
 
 /// How long a takeover waits for a lease that its supervisor has found to be free.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(20);
-
-const SILENCE_INTERVAL: Duration = Duration::from_secs(1);
 
 fn open_lockspace(worker: &Worker, storage: &str) -> Result<Option<Lockspace>> {
     Lockspace::open(&locations::root_dir(worker, locations::find_any(worker, storage)?)?)
@@ -54,14 +52,20 @@ pub(super) fn find_obstacles(worker: &Worker, storage: &str) -> Result<Obstacles
         if record.protection == Protection::Off || record.names(&host) {
             continue;
         }
-        let Some(vm) = stored.find(&id).transpose() else { continue };
-        let result = storage_check.clone().and_then(|_| {
+        let check_lease = || {
+            storage_check.clone()?;
             check_memory(&record, ByteSize(0))?;
-            if record.protection == Protection::Armed {
-                lockspace.check_lease(&id)?;
-            }
-            plan_failover(worker, vm?)
-        });
+            if record.protection == Protection::Armed { lockspace.check_lease(&id) } else { Ok(()) }
+        };
+        let result = if record.vm.max_replica_age_s.is_some() {
+            check_lease().and_then(|()| {
+                let plan = takeover::replica::plan(worker, &id, &TakeoverOptions::default())?;
+                check_replica(&plan, &lockspace, &record, now_ms())
+            })
+        } else {
+            let Some(vm) = stored.find(&id).transpose() else { continue };
+            check_lease().and_then(|()| plan_failover(worker, vm?).map(drop))
+        };
         obstacles.insert(id, result.err().map(|error| error.message));
     }
     Ok(obstacles)
@@ -92,7 +96,7 @@ fn plan_failover(worker: &Worker, vm: StoredVm) -> Result<Plan> {
 
 /// Takes a VM over under its lease. A dry run only checks that this host could run it.
 pub(super) fn take_over(worker: &Worker, order: &FailoverOrder) -> Result<VmDetails> {
-    let FailoverOrder { storage, vm: id, sequence, reserved_memory } = order;
+    let FailoverOrder { storage, vm: id, sequence, reserved_memory, .. } = order;
     let Some(lockspace) = open_lockspace(worker, storage)? else {
         fail!(NotFound, "the VM no longer has failover");
     };
@@ -104,6 +108,9 @@ pub(super) fn take_over(worker: &Worker, order: &FailoverOrder) -> Result<VmDeta
     }
     check_storage(worker, &lockspace.dir)?;
     check_memory(&record, *reserved_memory)?;
+    if record.vm.max_replica_age_s.is_some() {
+        return take_over_from_replica(worker, order, &lockspace, &record);
+    }
 
     // A stale copy is in the way of a plan, and may be discarded only under the lease.
     let has_copy = worker.state.read(id)?.is_some();
@@ -130,6 +137,67 @@ pub(super) fn take_over(worker: &Worker, order: &FailoverOrder) -> Result<VmDeta
     }
     result?;
     Vm::load(worker, id)?.details(worker)
+}
+
+/// If it fails, the supervisor releases the lease.
+fn take_over_from_replica(
+    worker: &Worker,
+    order: &FailoverOrder,
+    lockspace: &Lockspace,
+    record: &LeaseRecord,
+) -> Result<VmDetails> {
+    let id = &order.vm;
+    if record.is_offered {
+        fail!(Refused, "its migration was interrupted: see `peerage guest migration list`");
+    }
+    // A takeover that was interrupted has accepted the replica already.
+    let is_resumed = record.names(&lockspace.find_host(&worker.state)?);
+    let reserve = |plan: &mut ReplicaPlan| {
+        let last_alive_ms =
+            if is_resumed { plan.time_ms } else { order.silent_since_ms.unwrap_or_else(now_ms) };
+        check_replica(plan, lockspace, record, last_alive_ms)?;
+        if worker.context.is_dry_run {
+            return Ok(None);
+        }
+        LocalIdentity::refresh(worker)?;
+        let lease = Lease::open(&worker.state, lockspace, id, LOCK_TIMEOUT)?;
+        lease.pursue(Goal::Reserve(order.sequence), LEASE_TIMEOUT)?;
+        worker.channel.report("acquired the lease");
+        let age_s = now_ms().saturating_sub(plan.time_ms) / 1000;
+        worker
+            .channel
+            .report(format_args!("the replica is {age_s} s old, and later writes are lost"));
+        Ok(Some(lease))
+    };
+    let claim = |lease: &Option<Lease>| {
+        lease.iter().try_for_each(|lease| take_record(worker, lease, order))
+    };
+    takeover::replica::promote(worker, id, &TakeoverOptions::default(), reserve, claim)
+}
+
+/// Checks that a replica was recent enough when the VM's owner was last alive.
+fn check_replica(
+    plan: &ReplicaPlan,
+    lockspace: &Lockspace,
+    record: &LeaseRecord,
+    last_alive_ms: u64,
+) -> Result<()> {
+    if !plan.spec.replica_lease_dir().is_some_and(|dir| is_same_storage(dir, &lockspace.dir)) {
+        fail!(Refused, "its replica is from before its failover was turned on");
+    }
+    let max_age_s = record.vm.max_replica_age_s.unwrap_or_default();
+    // After the clock was set back, it counts as old.
+    let age_s =
+        last_alive_ms.saturating_sub(plan.time_ms).max(plan.time_ms.saturating_sub(now_ms()))
+            / 1000;
+    if age_s > u64::from(max_age_s) {
+        fail!(
+            Refused,
+            "its replica is older than the limit of {max_age_s} s: see `peerage guest replicate`, or, if its \
+             host is off, take the replica with `peerage guest recover`"
+        );
+    }
+    Ok(())
 }
 
 fn take_reserved(
@@ -192,62 +260,4 @@ fn keep_or_discard_copy(worker: &Worker, id: &VmId) -> Result<bool> {
     }
     ownership::check::delete_definition(worker, &spec)?;
     Ok(false)
-}
-
-/// Recovers a VM on an operator's word. If it is armed, its owner must also be silent for as long
-/// as its watchdog would take. That needs no sanlock, and the supervisor arms the VM again.
-pub(crate) fn recover(worker: &Worker, order: &Takeover) -> Result<VmDetails> {
-    let id = &order.vm.id;
-    let mut plan = takeover::make_plan(worker, order)?;
-    let Some(lockspace) = Lockspace::of_vm(&plan.spec)? else {
-        return takeover::carry_out(worker, order, plan, || Ok(()));
-    };
-    let record = lockspace.read_record(id)?.filter(|record| record.protection != Protection::Off);
-    let host = lockspace.find_host(&worker.state)?;
-    let record_to_wait_for = record.as_ref().filter(|record| {
-        record.protection == Protection::Armed && record.absence.is_none() && !record.names(&host)
-    });
-    if let Some(record) = record_to_wait_for {
-        let seconds = lockspace.timeouts.dead_after().as_secs();
-        let warning =
-            format!("the VM has failover, so the recovery waits {seconds} s for its lease");
-        if worker.context.is_dry_run {
-            plan.warnings.push(warning);
-        } else {
-            worker.channel.warn(warning);
-            wait_for_silence(worker, &lockspace, record)?;
-        }
-    }
-
-    let starts = order.options.start && plan.may_start();
-    let wanted = if starts { WantedState::Running } else { WantedState::Stopped };
-    takeover::carry_out(worker, order, plan, || {
-        let Some(record) = &record else { return Ok(()) };
-        LocalIdentity::refresh(worker)?;
-        worker.state.remove_file(id, TOMBSTONE)?;
-        let lease = Lease::open(&worker.state, &lockspace, id, LOCK_TIMEOUT)?;
-        lease.write(&LeaseRecord { wanted, failures: 0, ..record.claimed(&lease.host, None) })
-    })
-}
-
-fn wait_for_silence(worker: &Worker, lockspace: &Lockspace, record: &LeaseRecord) -> Result<()> {
-    let host_id = record.owner.host_id;
-    let first_digest = lockspace.read_host_lease(host_id)?;
-    let started = Instant::now();
-    loop {
-        // The last read must begin after the deadline.
-        let is_last = started.elapsed() > lockspace.timeouts.dead_after();
-        if lockspace.read_host_lease(host_id)? != first_digest {
-            fail!(
-                Refused,
-                "{} still renews the VM's lease, so it is not off: turn it off first",
-                record.owner_name()
-            );
-        }
-        if is_last {
-            return Ok(());
-        }
-        worker.channel.check_cancelled()?;
-        thread::sleep(SILENCE_INTERVAL);
-    }
 }

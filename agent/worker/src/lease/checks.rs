@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, UdpSocket};
 use std::path::Path;
 
-use peerage_guest::vm::VmErrorKind;
 use peerage_guest::vm::failover::{FailoverHost, WatchdogState};
+use peerage_guest::vm::{StorageUse, VmErrorKind};
 use peerage_helper::units::{failover, watchdog};
 use peerage_helper::vms::{AllowedFailover, RECORD_EXTENSION, read_failover};
 use peerage_vm::failover::sanlock::DaemonStatus;
@@ -14,7 +14,7 @@ use peerage_vm::failover::{
 };
 use peerage_vm::host::mounts::Mount;
 use peerage_vm::spec::{StorageDir, VmSpec};
-use peerage_vm::{Result, fail};
+use peerage_vm::{Result, fail, fail_at};
 
 use super::lockspace::{Lockspace, NAME_PREFIX, is_same_storage, storage_of};
 use super::sanlock;
@@ -174,7 +174,8 @@ pub(crate) fn check_storage(worker: &Worker, dir: &StorageDir) -> Result<Timeout
         fail!(
             Refused,
             "the storage {id} is not shared, so no other node could start the VM: first move its \
-             disks to an NFS 4 share, with --move-disk alone"
+             disks to an NFS 4 share, with --move-disk alone, or add --max-replica-age to fail over \
+             from a replica"
         );
     }
     let server = check_mount(dir, &require_policy(&worker.state)?)?;
@@ -187,6 +188,62 @@ pub(crate) fn check_storage(worker: &Worker, dir: &StorageDir) -> Result<Timeout
         check_may_join(&worker.state, &lockspace)?;
     }
     Ok(timeouts)
+}
+
+/// Returns the directory for the lease of a VM that fails over from a replica. An empty `id` stands for the
+/// only storage that could have it.
+pub(crate) fn find_lease_dir(worker: &Worker, id: &str) -> Result<StorageDir> {
+    // Only such storages have supervisors.
+    let mut usable = Vec::from_iter(&worker.context.storages);
+    usable.retain(|storage| {
+        storage.may_hold_leases() && locations::find(worker, &storage.id, StorageUse::Disks).is_ok()
+    });
+    if !id.is_empty() {
+        locations::find(worker, id, StorageUse::Disks)?;
+        usable.retain(|storage| storage.id == id);
+    }
+    match usable[..] {
+        [storage] => locations::root_dir(worker, storage),
+        [] => fail_at!(
+            "lease_storage",
+            Refused,
+            "the lease needs a shared NFS 4 storage with the content type images, because without one no node \
+             can tell a dead host from one that is cut off: add one, or recover the VM by hand with `peerage \
+             guest recover`"
+        ),
+        _ => fail_at!(
+            "lease_storage",
+            Invalid,
+            "several storages could have the lease: choose one with --lease-storage"
+        ),
+    }
+}
+
+/// Checks that this host has the storage that another host's spec names for the lease, at the same path.
+pub(crate) fn check_lease_dir(worker: &Worker, spec: &VmSpec) -> Result<()> {
+    let Some(replica) = spec.replica_failover() else { return Ok(()) };
+    let dir = find_lease_dir(worker, &replica.lease_storage)?;
+    if !is_same_storage(&dir, lease_storage(spec)?) {
+        fail!(Refused, "its storage has moved: turn its failover off, and on again");
+    }
+    Ok(())
+}
+
+/// Checks that a VM that fails over from a replica has no shared disk, which would have newer data.
+pub(crate) fn check_replicated_disks(worker: &Worker, spec: &VmSpec) -> Result<()> {
+    for disk in spec.disks.iter().filter(|_| spec.replica_failover().is_some()) {
+        let storage = disk.chain.volume.storage_label();
+        if locations::find_any(worker, storage).is_ok_and(|storage| storage.is_shared) {
+            fail!(
+                Refused,
+                "{name} cannot fail over from a replica with {disk} on the shared storage {storage}: keep \
+                 its disks local, or turn failover on without --max-replica-age",
+                name = spec.name,
+                disk = disk.name()
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Checks that no other host has the lease of a VM that root wants to adopt.
@@ -228,6 +285,8 @@ pub(crate) fn check_spec(
     }
 
     let stores_secrets = match stores_secrets {
+        // A replica has the firmware state.
+        _ if new.replica_failover().is_some() => true,
         Some(value) => value,
         None => LocalOwnership::read(state, &new.id)?.stores_secrets,
     };

@@ -17,5 +17,6 @@ pub(crate) mod writers;
 
 pub(crate) use self::handle::{Lease, Progress, leave_if_unused, view};
 pub(crate) use self::transitions::{
-    enroll, mark_host_as_user, record_end, record_start, require, turn_on, withdraw,
+    enroll, mark_host_as_user, record_end, record_start, require, require_for_change, turn_on,
+    wait_for_silence, withdraw,
 };

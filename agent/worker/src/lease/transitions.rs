@@ -1,7 +1,7 @@
 //! What the operations on a VM and libvirt's hook do to its lease.
 
-use std::fs;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use peerage_guest::vm::failover::WantedState;
 use peerage_helper::vms::FAILOVER_MARKER;
@@ -25,6 +25,8 @@ use crate::worker::Worker;
 /// What a wait for a join allows beyond the join itself.
 const JOIN_MARGIN: Duration = Duration::from_secs(15);
 
+const SILENCE_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Lets the agent and the hook's script know that this host has work for failover.
 pub(crate) fn mark_host_as_user(state: &StateDir) -> Result<()> {
     let path = state.0.join(FAILOVER_MARKER);
@@ -40,6 +42,12 @@ pub(crate) fn mark_host_as_user(state: &StateDir) -> Result<()> {
 pub(crate) fn require(state: &StateDir, spec: &VmSpec) -> Result<()> {
     let Some(lease) = Lease::of_vm(state, spec, LOCK_TIMEOUT)? else { return Ok(()) };
     lease.pursue(Goal::Keep, lease.lockspace.timeouts.renewal_interval() + JOIN_MARGIN)
+}
+
+/// Like [`require`], for a change that does not run the VM. The disks of a VM that fails over from a
+/// replica are this host's alone, so that needs no lease.
+pub(crate) fn require_for_change(state: &StateDir, spec: &VmSpec) -> Result<()> {
+    if spec.replica_failover().is_some() { Ok(()) } else { require(state, spec) }
 }
 
 /// Gives a protected VM of this host a lease record, unless it has one. It is disarmed at first.
@@ -79,6 +87,16 @@ pub(crate) fn turn_on(worker: &Worker, spec: &VmSpec) -> Result<()> {
     let mut lease = enroll(worker, spec)?;
     // This host owns the VM, so the record is from before a recovery that could not reach it.
     if let Some(stale) = lease.record()?.filter(|record| !record.names(&lease.host)) {
+        // Local disks have no owner record, so this could also be a diverged copy.
+        if spec.replica_failover().is_some()
+            && stale.protection == Protection::Armed
+            && stale.absence.is_none()
+        {
+            worker
+                .channel
+                .report(format_args!("waiting for the lease of {} to expire", stale.owner_name()));
+            wait_for_silence(worker, &lease.lockspace, &stale)?;
+        }
         lease.write(&stale.withdrawn())?;
         drop(lease);
         lease = enroll(worker, spec)?;
@@ -102,6 +120,10 @@ pub(crate) fn withdraw(state: &StateDir, spec: &VmSpec) -> Result<()> {
     let Some(record) = lease.record()? else { return Ok(()) };
     if record.protection != Protection::Off {
         if !record.names(&lease.host) {
+            // This is a diverged copy, whose disks and settings are its own.
+            if spec.replica_failover().is_some() {
+                return Ok(());
+            }
             fail!(
                 Refused,
                 "{} owns {} according to its lease: see `peerage failover status`",
@@ -150,4 +172,31 @@ pub(crate) fn record_end(lease: &Lease, spec: &VmSpec) -> Result<()> {
         _ => {}
     }
     marks.clear(&spec.id, Flag::Stopped)
+}
+
+/// Waits for as long as the watchdog of the owner in `record` would take. Fails if that renews its lease.
+pub(crate) fn wait_for_silence(
+    worker: &Worker,
+    lockspace: &Lockspace,
+    record: &LeaseRecord,
+) -> Result<()> {
+    let host_id = record.owner.host_id;
+    let first_digest = lockspace.read_host_lease(host_id)?;
+    let started = Instant::now();
+    loop {
+        // The last read must begin after the deadline.
+        let is_last = started.elapsed() > lockspace.timeouts.dead_after();
+        if lockspace.read_host_lease(host_id)? != first_digest {
+            fail!(
+                Refused,
+                "{} still renews the VM's lease, so it is not off: turn it off first",
+                record.owner_name()
+            );
+        }
+        if is_last {
+            return Ok(());
+        }
+        worker.channel.check_cancelled()?;
+        thread::sleep(SILENCE_INTERVAL);
+    }
 }

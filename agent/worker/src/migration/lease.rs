@@ -8,7 +8,7 @@ use std::fs::File;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use peerage_guest::vm::VmErrorKind;
+use peerage_guest::vm::{MigrationPhase, VmErrorKind};
 use peerage_vm::failover::{
     Goal, LeaseOwner, LockspaceState, Protection, check_same_lease_storage,
 };
@@ -17,7 +17,7 @@ use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 
 use super::side::Side;
-use crate::lease::checks::{check_spec, check_storage};
+use crate::lease::checks::{check_lease_dir, check_replicated_disks, check_spec, check_storage};
 use crate::lease::lockspace::{Lockspace, storage_of};
 use crate::lease::marks::Marks;
 use crate::lease::{self, Lease, Progress, sanlock};
@@ -44,7 +44,9 @@ pub(super) fn check_arrival(
     if arrival.copied.is_empty() {
         check_same_lease_storage(offered, spec)?;
     }
-    if spec.failover.is_some() && !arrival.copied.is_empty() {
+    check_lease_dir(worker, spec)?;
+    check_replicated_disks(worker, spec)?;
+    if spec.failover.is_some() && spec.replica_failover().is_none() && !arrival.copied.is_empty() {
         fail!(
             Refused,
             "its disks would be copied, and its lease covers only their current storage"
@@ -130,6 +132,18 @@ impl Side<'_> {
             }
             None => Ok(false),
         }
+    }
+
+    /// Returns whether another host has taken the VM from a replica, if the target knows of no handover.
+    /// The source's copy then stays as a diverged one.
+    pub(super) fn has_diverged(&self) -> Result<bool> {
+        if self.journal.state.phase != MigrationPhase::Released
+            || self.read_spec()?.is_none_or(|spec| spec.replica_failover().is_none())
+        {
+            return Ok(false);
+        }
+        let Some(lease) = self.lease(LOCK_TIMEOUT)? else { return Ok(false) };
+        Ok(lease.record()?.is_some_and(|record| !record.names(&lease.host) && !record.is_offered))
     }
 
     /// Releases the source's lease, once its QEMU is gone. The supervisor repeats what this leaves.

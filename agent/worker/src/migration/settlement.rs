@@ -95,6 +95,10 @@ impl Side<'_> {
         let has_yet_to_abort = self.phase() == Some(MigrationPhase::Sending);
         match input {
             HandoverInput::Operator(resolution) => self.apply_operator_decision(resolution),
+            HandoverInput::Peer(None) if recovery_result.is_ok() && self.has_diverged()? => {
+                self.remove_cleanup_marks();
+                self.store(None)
+            }
             HandoverInput::Peer(_) if !has_yet_to_abort => advance(self, input),
             _ => recovery_result,
         }

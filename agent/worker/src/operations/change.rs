@@ -21,6 +21,7 @@ use super::remove::check_deletable;
 use super::{failover_change, move_disk};
 use crate::host::Host;
 use crate::new_guest::lock_names;
+use crate::ownership;
 use crate::ownership::local::{LocalOwnership, set_stores_secrets};
 use crate::records::seed;
 use crate::records::snapshot_records::is_in_a_snapshot;
@@ -32,7 +33,6 @@ use crate::system::{secure_boot, selinux};
 use crate::transaction::{Transaction, garbage_disks};
 use crate::vm::{ExternalEdits, Vm, plan_details};
 use crate::worker::Worker;
-use crate::{lease, ownership};
 
 /// Plans, checks and applies a change. Returns the VM as it is afterwards, or as it would be after
 /// a dry run.
@@ -64,7 +64,7 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
 
     if !only_moves_disks(changes) {
         if plan.spec.failover.is_none() {
-            lease::withdraw(&worker.state, old)?;
+            failover_change::withdraw(worker, old, changes)?;
         }
         apply(worker, &host, &vm, plan, changes, names_lock)?;
         failover_change::finish(worker, id, changes)?;

@@ -5,9 +5,10 @@ use std::fs::File;
 use peerage_guest::vm::{VmChanges, VmId};
 use peerage_vm::failover::{check_domain, lease_storage};
 use peerage_vm::plan::Plan;
+use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 
-use crate::lease::checks::{check_spec, check_storage};
+use crate::lease::checks::{check_replicated_disks, check_spec, check_storage, find_lease_dir};
 use crate::lease::lockspace::Lockspace;
 use crate::state::LockMode;
 use crate::vm::Vm;
@@ -32,6 +33,14 @@ pub(super) fn lock_for_change(
 /// Checks that a VM with failover is still safe after a change. Warns of the consequences if the
 /// change turns failover on.
 pub(super) fn check(worker: &Worker, vm: &Vm, plan: &mut Plan, changes: &VmChanges) -> Result<()> {
+    if let Some(replica) = plan.spec.failover.as_mut().and_then(|policy| policy.replica.as_mut())
+        && vm.spec.failover.is_none()
+    {
+        let dir = find_lease_dir(worker, &replica.lease_storage)?;
+        replica.lease_storage = dir.storage.clone().unwrap_or_default();
+        plan.spec.lease_dir = Some(dir);
+    }
+    check_replicated_disks(worker, &plan.spec)?;
     check_spec(&worker.state, Some(&vm.spec), &plan.spec, changes.store_secrets)?;
     if changes.failover != Some(true) {
         return Ok(());
@@ -53,6 +62,23 @@ pub(super) fn check(worker: &Worker, vm: &Vm, plan: &mut Plan, changes: &VmChang
         seconds = (timeouts.failed_after() - timeouts.renewal_interval()).as_secs(),
         name = plan.spec.name
     ));
+    Ok(())
+}
+
+/// Turns failover off on the lease's storage. A VM with local disks can outlive that storage.
+pub(super) fn withdraw(worker: &Worker, spec: &VmSpec, changes: &VmChanges) -> Result<()> {
+    let Some(replica) = spec.replica_failover() else {
+        return lease::withdraw(&worker.state, spec);
+    };
+    let storage = &replica.lease_storage;
+    if changes.force {
+        // The supervisor withdraws the lease if the storage returns.
+        worker.channel.warn(format_args!(
+            "the lease on {storage} is ignored: make sure that no other node has taken the VM over"
+        ));
+    } else if let Err(why) = lease::withdraw(&worker.state, spec) {
+        return Err(why.kind.error(format_args!("{why}; if {storage} is lost, add --force")));
+    }
     Ok(())
 }
 

@@ -14,7 +14,7 @@ use tracing::warn;
 use super::remove::check_deletable;
 use crate::host::Host;
 use crate::image_tool::CacheMode;
-use crate::lease::checks::check_spec;
+use crate::lease::checks::{check_replicated_disks, check_spec};
 use crate::ownership;
 use crate::records::snapshot_records::is_in_a_snapshot;
 use crate::running::mirror;
@@ -65,6 +65,7 @@ pub(super) fn check(
 
     let stores_secrets = Some(true);
     check_spec(&worker.state, Some(&old), &plan.spec, stores_secrets)?;
+    check_replicated_disks(worker, &plan.spec)?;
     let disk = &old.disks[position];
     let volume = &plan.spec.disks[position].chain.volume;
     let method = choose_method(worker, vm, disk, volume)?;

@@ -33,7 +33,7 @@ pub(crate) struct ReplicaRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReplicaPoint {
     /// A time of this host that is no later, in milliseconds since 1970.
-    pub(super) time_ms: u64,
+    pub(crate) time_ms: u64,
     pub(super) was_running: bool,
     /// Its spec on the source, which is not trusted.
     pub(crate) spec: VmSpec,

@@ -22,10 +22,10 @@ use super::sink::{Route, Sink};
 use super::store::Replica;
 use super::target::{Commit, Opening, Round};
 use super::tracking::Marks;
+use crate::failover::recover_from_replica;
 use crate::records::state_files::StateFiles;
 use crate::state::yielding_lock::YieldingLock;
 use crate::state::{LOCK_TIMEOUT, LockMode, REPLICA, WithFormat};
-use crate::takeover::replica::promote;
 use crate::tests::{FakeImage, Fault, MIB, SECTOR_BYTES, Sectors, TestHost, export_sectors};
 
 const CLUSTER: u64 = CLUSTER_BYTES as u64;
@@ -348,12 +348,12 @@ fn interrupted_promotion_leaves_the_replica_or_the_vm() {
     let options = TakeoverOptions::default();
     sweep(
         &host,
-        || promote(&host.worker, id, &options),
+        || recover_from_replica(&host.worker, id, &options),
         |outcome, case| {
             assert_eq!(host.recover(), Vec::<String>::new(), "{case}");
             if outcome == Outcome::Interrupted && host.worker.state.read(id).unwrap().is_none() {
                 assert_eq!(point_in_time(&host, id, case), Some((spec.clone(), OLD)), "{case}");
-                promote(&host.worker, id, &options).expect(case);
+                recover_from_replica(&host.worker, id, &options).expect(case);
             }
 
             // What is left of the replica goes, but not the volumes.

@@ -14,6 +14,8 @@ use tracing::info;
 
 use super::check_no_conflict;
 use crate::error::{cleanup_failed, interrupted};
+use crate::lease::checks::check_lease_dir;
+use crate::lease::mark_host_as_user;
 use crate::migration::TargetHost;
 use crate::new_guest::lock_names;
 use crate::ownership::local::LocalOwnership;
@@ -28,20 +30,24 @@ use crate::worker::Worker;
 /// A round of the dead host keeps the replica locked until its connection times out.
 pub(super) const REPLICA_LOCK_TIMEOUT: Duration = Duration::from_secs(90);
 
-pub(crate) fn promote(worker: &Worker, id: &VmId, options: &TakeoverOptions) -> Result<VmDetails> {
+/// `admit` can refuse the plan, also in a dry run. `claim` gets its result just before the commit.
+pub(crate) fn promote<T>(
+    worker: &Worker,
+    id: &VmId,
+    options: &TakeoverOptions,
+    admit: impl FnOnce(&mut ReplicaPlan) -> Result<T>,
+    claim: impl FnOnce(&T) -> Result<()>,
+) -> Result<VmDetails> {
     if worker.context.is_dry_run {
-        let plan = make_plan(
-            worker,
-            id,
-            &ReplicaRecord::read(&worker.state, id)?.unwrap_or_default(),
-            options,
-        )?;
+        let mut plan = plan(worker, id, options)?;
+        admit(&mut plan)?;
         return spec_details(&plan.spec, plan.warnings, None);
     }
 
     let mut replica = Replica::open(worker, id, REPLICA_LOCK_TIMEOUT)?;
-    let Plan { spec, firmware, qemu_user, warnings } =
-        make_plan(worker, id, &replica.record, options)?;
+    let mut plan = make_plan(worker, id, &replica.record, options)?;
+    let admission = admit(&mut plan)?;
+    let ReplicaPlan { spec, firmware, qemu_user, warnings, .. } = plan;
     worker.channel.warn_all(&warnings);
 
     let state = &worker.state;
@@ -50,6 +56,10 @@ pub(crate) fn promote(worker: &Worker, id: &VmId, options: &TakeoverOptions) -> 
     let vm_lock = state.lock(id, LockMode::Exclusive, LOCK_TIMEOUT)?;
     check_no_conflict(worker, &spec)?;
     worker.channel.check_cancelled()?;
+    if spec.failover.is_some() {
+        mark_host_as_user(state)?;
+    }
+    claim(&admission)?;
     LocalOwnership { generation: 1, stores_secrets: true }.write(state, id)?;
     state.remove_file(id, TOMBSTONE)?;
     firmware.replace_firmware(worker, &spec)?;
@@ -61,7 +71,7 @@ pub(crate) fn promote(worker: &Worker, id: &VmId, options: &TakeoverOptions) -> 
     info!(vm = %id, "the replica was promoted");
 
     settle(worker, id).and_then(|()| replica.discard()).map_err(cleanup_failed)?;
-    drop(vm_lock);
+    drop((vm_lock, admission));
     if options.start
         && !spec.template
         && let Err(why) = worker.hypervisor.start(id)
@@ -77,11 +87,18 @@ pub(super) fn no_replica_error() -> VmError {
     )
 }
 
-struct Plan {
-    spec: VmSpec,
+pub(crate) struct ReplicaPlan {
+    pub(crate) spec: VmSpec,
+    /// The replica's point in time, in milliseconds since 1970.
+    pub(crate) time_ms: u64,
+    pub(crate) warnings: Vec<String>,
     firmware: StateFiles,
     qemu_user: QemuUser,
-    warnings: Vec<String>,
+}
+
+/// Plans a promotion without locking the replica.
+pub(crate) fn plan(worker: &Worker, id: &VmId, options: &TakeoverOptions) -> Result<ReplicaPlan> {
+    make_plan(worker, id, &ReplicaRecord::read(&worker.state, id)?.unwrap_or_default(), options)
 }
 
 fn make_plan(
@@ -89,9 +106,10 @@ fn make_plan(
     id: &VmId,
     record: &ReplicaRecord,
     options: &TakeoverOptions,
-) -> Result<Plan> {
+) -> Result<ReplicaPlan> {
+    Vm::check_not_migrating(worker, id)?;
     let Some(point) = &record.point else { return Err(no_replica_error()) };
-    let mut recorded = VmSpec { failover: None, ..point.spec.clone() };
+    let mut recorded = VmSpec { failover: None, lease_dir: None, ..point.spec.clone() };
     for disk in &mut recorded.disks {
         if let Some(stored) = point.disks.get(&disk.index) {
             disk.chain = stored.chain.clone();
@@ -105,7 +123,7 @@ fn make_plan(
         point.disks.iter().map(|(index, disk)| (*index, disk.chain.volume.clone())).collect();
     let offer = Offer::of_stopped_vm(recorded.clone());
     let host = TargetHost::without_source(worker, &offer)?;
-    let (spec, mut warnings) = plan_takeover(&host, &recorded, &volumes, options)?;
+    let (mut spec, mut warnings) = plan_takeover(&host, &recorded, &volumes, options)?;
     if worker.state.read(id)?.is_some() {
         fail!(
             Exists,
@@ -115,7 +133,15 @@ fn make_plan(
         );
     }
     check_no_conflict(worker, &spec)?;
-    if point.spec.failover.is_some() {
+    if point.spec.replica_failover().is_some() {
+        match check_lease_dir(worker, &point.spec) {
+            Ok(()) => {
+                spec.failover.clone_from(&point.spec.failover);
+                spec.lease_dir.clone_from(&point.spec.lease_dir);
+            }
+            Err(why) => warnings.push(format!("the VM is recovered without failover: {why}")),
+        }
+    } else if point.spec.failover.is_some() {
         warnings.push(
             "the VM is recovered without failover, because its disks are now local".to_owned(),
         );
@@ -126,5 +152,11 @@ fn make_plan(
         firmware.fit_to(&spec)?;
     }
     firmware.check_for(&spec)?;
-    Ok(Plan { spec, firmware, qemu_user: host.qemu_user(), warnings })
+    Ok(ReplicaPlan {
+        spec,
+        time_ms: point.time_ms,
+        firmware,
+        qemu_user: host.qemu_user(),
+        warnings,
+    })
 }

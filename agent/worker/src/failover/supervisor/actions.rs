@@ -225,6 +225,13 @@ impl Supervisor<'_> {
     fn enroll_locked(&self, id: &VmId) -> Result<Outcome> {
         let _lock = self.worker.state.lock(id, LockMode::Shared, Duration::ZERO)?;
         if let Some(spec) = self.protected_spec(id)? {
+            // No owner record shows that this is a diverged copy, once its new owner has turned failover off.
+            if spec.replica_failover().is_some()
+                && let Some(lease) = Lease::of_vm(&self.worker.state, &spec, Duration::ZERO)?
+                && lease.record()?.is_some_and(|record| !record.names(&lease.host))
+            {
+                return Ok(Outcome::default());
+            }
             lease::enroll(self.worker, &spec)?;
         }
         Ok(Outcome::default())

@@ -32,7 +32,6 @@ use crate::error::interrupted;
 use crate::export::sockets::Sockets;
 use crate::host::Host;
 use crate::ownership::local::LocalOwnership;
-use crate::replica;
 use crate::replica::tracking::current_marks;
 use crate::state::migration_journal::{FutureReplica, Journal};
 use crate::state::{LOCK_TIMEOUT, LockMode, migration_journal as journal};
@@ -41,6 +40,7 @@ use crate::storage::{files, volumes};
 use crate::vm::Vm;
 use crate::vm_lock::lock_vm;
 use crate::worker::{Worker, now_ms};
+use crate::{lease, replica};
 
 /// Checks a migration and, unless it is a dry run or a check fails, carries it out. `departure` is
 /// the request, and `frames` is the input from this host's agent. Returns the checks' results.
@@ -59,6 +59,8 @@ pub(crate) fn send(
         drop(vm_lock);
         None
     } else {
+        // A diverged copy must not move.
+        lease::require(&worker.state, &vm.spec)?;
         Some(vm_lock)
     };
 

@@ -42,6 +42,8 @@ impl Serve<ChangeVm> for Agent {
         }
         let turns_failover_on = changes.failover == Some(true) && uuid.capabilities().has_failover;
         if turns_failover_on {
+            // It would take the lease from the guest that has replaced it.
+            self.vms.check_not_stale(&uuid)?;
             self.vms.add_failover_facts(&mut planner.context).await?;
         }
 
@@ -55,6 +57,10 @@ impl Serve<ChangeVm> for Agent {
         }
         let (request, plan) = self.add_default_dns(&mut planner, request, plan).await?;
         if turns_failover_on {
+            if let Some(replica) = plan.failover.as_ref().and_then(|policy| policy.replica.as_ref())
+            {
+                visibility.authorize_use(&storage_path(&replica.lease_storage))?;
+            }
             planner.warnings.extend(self.failover_warnings(caller, &plan).await?);
         }
         Ok(planner.submit(request, self.with_preferred_names(plan), dry_run).await)

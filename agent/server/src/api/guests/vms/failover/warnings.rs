@@ -3,11 +3,12 @@
 
 use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
+use peerage_api::guests::replication::GetReplication;
 use peerage_api::guests::vms::VmDetails;
 use peerage_inventory::{Engine, Guest};
 use peerage_types::id::NodeId;
 
-use crate::api::Agent;
+use crate::api::{Agent, Serve as _};
 
 /// Maximum number of guests that a warning names.
 const NAMES_MAX: usize = 12;
@@ -26,7 +27,12 @@ impl Agent {
         let context = self.vms.failover_context().await?;
         let described = context.storages.iter().find(|storage| storage.id == disk_storage);
         let storage = described.and_then(|storage| storage.lease_storage()).unwrap_or(disk_storage);
+        let from_replica = plan.failover.as_ref().and_then(|policy| policy.replica.as_ref());
+        let storage = from_replica.map_or(storage, |replica| &replica.lease_storage);
         let mut warnings = self.bystander_warnings(caller, plan, storage).await?;
+        if let Some(replica) = from_replica {
+            warnings.push(self.replica_warning(caller, plan, replica.max_age_s).await?);
+        }
 
         let Some(membership) = self.node.membership() else { return Ok(warnings) };
         let records = self.vms.failover_records().await?;
@@ -49,6 +55,30 @@ impl Agent {
             }
         }
         Ok(warnings)
+    }
+
+    /// Says what a failover from a replica loses, or why the VM cannot have one yet.
+    async fn replica_warning(
+        &self,
+        caller: &Caller,
+        plan: &VmDetails,
+        max_age_s: u32,
+    ) -> ApiResult<String> {
+        let name = &plan.name;
+        let replication =
+            self.serve(caller, GetReplication { uuid: Some(plan.id.clone()) }).await?;
+        Ok(match replication.guests.first() {
+            None => format!(
+                "{name} cannot fail over until it has a replica: run `peerage guest replicate {name} --to NODE`"
+            ),
+            Some(guest) if guest.every_s >= max_age_s => format!(
+                "{name} is replicated only every {} s, so its replica is often too old for a failover",
+                guest.every_s
+            ),
+            Some(_) => format!(
+                "a failover loses up to {max_age_s} s of what {name} has written, and its snapshots"
+            ),
+        })
     }
 
     /// Names the running guests without failover that the fencing of this node would hit.
