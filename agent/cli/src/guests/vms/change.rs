@@ -2,13 +2,13 @@
 
 use clap::Args;
 use clap::builder::BoolishValueParser;
-use peerage_api::ApiError;
 use peerage_api::guests::devices::{DeviceName, DeviceOptions};
 use peerage_api::guests::vms::container::HostMount;
 use peerage_api::guests::vms::{
     CdChange, CdOptions, ChangeVm, DiskChange, DiskGrowth, DiskMove, DiskOptions, GetVm, ImageRef,
     NicChange, NicOptions, Startup, VmChanges, VmDetails, VmName,
 };
+use peerage_api::{ApiError, Span};
 
 use super::cloud_init::CloudInitChangeArgs;
 use super::devices::{
@@ -117,6 +117,12 @@ pub struct SetArgs {
     /// The nodes that try first to take it over, such as pve-2,pve-3, or none
     #[arg(long, value_name = "NODES", value_delimiter = ',')]
     preferred_nodes: Option<Vec<String>>,
+    /// Fail over from a replica that is at most this old, such as 5m; for a VM with local disks
+    #[arg(long, value_name = "DURATION")]
+    max_replica_age: Option<Span>,
+    /// The NFS 4 storage for the lease of a VM that fails over from a replica [default: the only one]
+    #[arg(long, value_name = "ID")]
+    lease_storage: Option<String>,
     /// Whether it and its disks are protected from removal
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
     protection: Option<bool>,
@@ -136,7 +142,7 @@ pub struct SetArgs {
     /// Take the directory of the host at this path from a container
     #[arg(long, value_name = "PATH")]
     remove_mount: Vec<String>,
-    /// Discard changes that were made with virsh, incus or lxc
+    /// Discard changes that were made with virsh, incus or lxc; with --failover false, ignore a lost lease storage
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -162,6 +168,8 @@ pub(super) async fn change_vm(args: SetArgs, client: &Client, console: &mut Cons
         startup: args.startup,
         failover: args.failover,
         preferred_nodes: args.preferred_nodes.map(without_none),
+        max_replica_age_s: args.max_replica_age.map(Span::saturating_seconds),
+        lease_storage: args.lease_storage,
         move_disks: args.move_disk,
         upgrade_hardware: args.upgrade_hardware,
         add_disks: args.add_disk,

@@ -3,6 +3,7 @@
 //! `VM_FIELDS`, `DISK_FIELDS` and `NIC_FIELDS` list the hardware fields, such as the memory. Each
 //! has a function `get`, which returns its value as text if it is set.
 
+use peerage_api::Span;
 use peerage_api::guests::vms::container::ContainerDetails;
 use peerage_api::guests::vms::fields::{
     CD_FIELDS, DISK_FIELDS, DISK_SIZE, DeviceField, NIC_FIELDS, VM_FIELDS,
@@ -122,6 +123,10 @@ fn add_vm_rows(table: &mut Table, vm: &VmDetails) {
         Some(nodes) if nodes.is_empty() => table.add_field("failover", "true"),
         Some(nodes) => table.add_field("failover", &format!("true, prefers {nodes}")),
         None => {}
+    }
+    if let Some(replica) = vm.failover.as_ref().and_then(|policy| policy.replica.as_ref()) {
+        table.add_field("max-replica-age", &Span::seconds(replica.max_age_s.into()).to_string());
+        table.add_field("lease-storage", &replica.lease_storage);
     }
     table.add_field("protection", &vm.protection.to_string());
     let secrets = if vm.store_secrets { "also on the storage" } else { "only on the host" };

@@ -40,7 +40,13 @@ texts! {
         on: "On", "開啟";
         off: "Off", "關閉";
         turn_on: "Start this VM on another node if its host fails", "主機故障時在其他節點啟動此虛擬機";
-        turn_on_help: "All its disks must be on one NFS 4 share. It then starts again within about two minutes.", "所有磁碟必須位於同一個 NFS 4 共用。虛擬機會在約兩分鐘內重新啟動。";
+        turn_on_help: "All its disks must be on one NFS 4 share, or it needs a replica. It then starts again within about two minutes.", "所有磁碟必須位於同一個 NFS 4 共用，否則需要複本。虛擬機會在約兩分鐘內重新啟動。";
+        max_replica_age: "Maximum age of the replica", "複本時效上限";
+        max_replica_age_help: "Only for a VM with local disks, such as `5m`. A failover from its replica can lose this much of its writes.", "僅適用於使用本機磁碟的虛擬機，例如 `5m`。從複本容錯移轉最多會遺失這段時間內的寫入。";
+        lease_storage: "Storage for the lease", "存放租約的儲存";
+        from_replica(&str, &str):
+            |age, storage| format!("from a replica that is at most {age} old, with its lease on {storage}"),
+            |age, storage| format!("使用最多 {age} 前的複本，租約位於 {storage}");
         preferred_node(usize): |place| format!("Preferred node {place}"), |place| format!("偏好節點 {place}");
         must_accept: "Read the warnings below, and accept them to go on.", "請閱讀下方的警告，接受後才能繼續。";
         accept: "I accept these consequences", "我接受這些後果";

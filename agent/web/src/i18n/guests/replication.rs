@@ -7,7 +7,8 @@ texts! {
         replicas: "Replicas", "複本";
         no_replicas: "No guest is replicated. Add a job, or use a guest's Replication tab.", "沒有任何客體進行複寫。請新增工作，或使用客體的「複寫」分頁。";
         not_replicated: "This guest is not replicated.", "此客體未進行複寫。";
-        recovery_is_manual: "Recovery from a replica is manual, and loses the changes since its last round.", "從複本復原必須手動進行，且會遺失上一輪複寫之後的變更。";
+        recovery_is_manual: "A recovery from a replica loses the changes since its last round. It is automatic only for a VM whose Failover, on its Hardware tab, has a maximum age of the replica.", "從複本復原會遺失上一輪複寫之後的變更。只有在「硬體」分頁的容錯移轉中設定了複本時效上限的虛擬機才會自動復原。";
+        no_lease_storage: "Recovery from a replica is manual, and loses the changes since its last round. Automatic failover needs a shared NFS 4 storage for its leases, because otherwise no node can tell a dead host from one that is cut off.", "從複本復原必須手動進行，且會遺失上一輪複寫之後的變更。自動容錯移轉需要共用的 NFS 4 儲存來存放租約，否則節點無法分辨主機是故障還是斷線。";
         missing(&str): |nodes| format!("These nodes did not answer: {nodes}"), |nodes| format!("這些節點沒有回應：{nodes}");
         diverged(&str, &str):
             |node, guest| format!("{node} keeps a diverged copy of {guest} from before its recovery. Remove it once you have saved what you need:"),

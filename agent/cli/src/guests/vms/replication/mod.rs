@@ -76,10 +76,9 @@ impl PolicyArgs {
     }
 
     fn into_options(self) -> ReplicationOptions {
-        let every_s = self.every.map(|every| every.duration().as_secs());
         ReplicationOptions {
             nodes: self.to,
-            every_s: every_s.map(|seconds| u32::try_from(seconds).unwrap_or(u32::MAX)),
+            every_s: self.every.map(Span::saturating_seconds),
             storage: self.storage,
             bwlimit: self.bwlimit,
         }

@@ -248,7 +248,7 @@ impl<'e> EditKind<'e> {
                 changes.startup = Some(startup::parse(view, entries)?);
                 changes.onboot = Some(entries.is_on("onboot"));
             }
-            Self::Failover => failover::parse_changes(view, vm, entries, &mut changes),
+            Self::Failover => failover::parse_changes(view, vm, entries, &mut changes)?,
             Self::Revert => changes.revert = true,
             Self::MoveDisk(disk) => {
                 let storage = entries.require("storage", labels.enter_value)?;

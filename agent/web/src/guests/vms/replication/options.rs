@@ -49,10 +49,7 @@ pub(super) fn parse(view: &View, entries: &Entries) -> Result<ReplicationOptions
     if nodes.is_empty() {
         return Err(EntryError::at("nodes", labels.choose_node));
     }
-    let every_s = match entries.parse::<Span>("every")? {
-        Some(span) => u32::try_from(span.duration().as_secs()).unwrap_or(u32::MAX),
-        None => DEFAULT_EVERY_S,
-    };
+    let every_s = entries.parse("every")?.map_or(DEFAULT_EVERY_S, Span::saturating_seconds);
     let bwlimit = match entries.parse::<f64>("bwlimit") {
         Ok(None) => 0,
         Ok(Some(mib_per_s)) if mib_per_s.is_finite() && mib_per_s >= 0.0 => {

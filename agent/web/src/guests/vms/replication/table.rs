@@ -6,8 +6,8 @@ use peerage_api::guests::replication::{
     GuestReplication, ReplicaState, ReplicaStatus, Replication,
 };
 
-use crate::guests::vms::recover;
 use crate::guests::vms::widgets::render_warning;
+use crate::guests::vms::{failover, recover};
 use crate::state::render_node_link;
 use crate::view::View;
 use crate::widgets::table::render_action_table;
@@ -34,7 +34,8 @@ pub(super) fn render(view: &View, status: &Replication, if_empty: &str) -> Marku
             header { h2 { (labels.replicas) } }
             (render_action_table(view, &headings, &rows, if_empty))
             div.body { p.soft {
-                (labels.recovery_is_manual) " "
+                @if failover::lease_storages(view).is_empty() { (labels.no_lease_storage) } @else { (labels.recovery_is_manual) }
+                " "
                 @if recover::targets(view).next().is_some() {
                     a.in-text href=(recover::PATH) { (view.messages().vm_recovery.title) }
                 }
