@@ -4,6 +4,7 @@ mod migration;
 mod operations;
 mod pages;
 mod refusals;
+mod replicas;
 mod settings;
 mod share;
 mod storage;

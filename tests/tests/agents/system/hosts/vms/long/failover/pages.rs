@@ -51,3 +51,32 @@ fn failover_is_turned_on_disarmed_and_armed_by_clicking() {
         browser.wait_for_text_within(LATER, "#failover-vms", "Held");
     });
 }
+
+#[test]
+fn failover_from_a_replica_is_turned_on_by_clicking() {
+    let Some((site, _watchdogs)) = failover_site(2) else { return };
+    let host = &site[0];
+    drop(start_counter(host, "pve-1/a", "nas1", ""));
+    run(host, "peerage guest replicate a --to pve-2 --every 15s --wait");
+    let page = format!("/guests/pve-1/libvirt/{uuid}", uuid = run(host, "virsh domuuid a"));
+
+    in_browser(&site[1], |browser| {
+        browser.open_page(&format!("{page}/replication"));
+        browser.wait_for_text("#replicas", "maximum age");
+        browser.open_page(&format!("{page}/hardware"));
+        browser.click("[data-key=failover] .do a");
+        browser.click("[name=failover][type=checkbox]");
+        for (age, reply) in [("5s", "at least 30 s"), ("5m", "loses up to 300 s")] {
+            browser.fill_field("Maximum age of the replica", age);
+            browser.click("#edit .primary");
+            browser.wait_for_text_within(LATER, "#edit", reply);
+        }
+        assert_eq!(browser.accessibility_violations(), [""; 0]);
+        browser.click("[name=accept_failover][type=checkbox]");
+        browser.click("#edit .primary");
+        browser.wait_for_text_within(LATER, "[data-key=failover]", "at most 5m old");
+        // The rejected forms have an error status.
+        browser.console_errors();
+    });
+    wait_until_ready(host, "a");
+}
