@@ -86,7 +86,7 @@ fn late_write_of_a_deleted_version_does_not_count() {
 #[test]
 fn damaged_or_newer_files_are_errors_and_not_absent() {
     let storage = Storage::new();
-    let newer = |text: &str| text.replace("\"format\": 1", "\"format\": 2");
+    let newer = |text: &str| text.replace("\"format\": 1", "\"format\": 99");
     for text in ["{".to_owned(), newer(GOLDEN_RECORD)] {
         fs::write(storage.path(&format!("{}.2.json", storage.id)), text).unwrap();
         let error = storage.lockspace.read_record(&storage.id).unwrap_err();

@@ -298,7 +298,7 @@ impl HostState {
             let mut vm = self.vms[id].clone();
             vm["name"] = request["restore"][1]["name"].clone();
             if is_job && vm["name"].is_string() {
-                vm["id"] = new_id();
+                vm["id"] = context["new_id"].clone();
                 self.vms.insert(vm["id"].as_str().unwrap().to_owned(), vm.clone());
             }
             return json!({"vm": vm});

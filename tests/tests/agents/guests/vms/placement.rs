@@ -147,8 +147,10 @@ fn name_is_refused_while_its_node_answers_and_otherwise_both_vms_live() {
     fleet[1].restart();
     fleet.wait_all_alive();
     until("both are listed", LATER, || list_guests(&fleet[0], "state:stopped"), |it| it.len() == 2);
+    // A node that has just restarted can take a moment for its first listing.
     for (name, id) in [("pve-2/web", first), ("pve-1/web", second)] {
-        assert!(run(&fleet, &format!("guest show {name} --json")).stdout.contains(&id));
+        let show = || fleet[0].run_cli(&["guest", "show", name, "--json"]).stdout;
+        until("it is shown", LATER, show, |json| json.contains(&id));
     }
 }
 
