@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::time::Duration;
 
+use peerage_guest::vm::{VmError, VmErrorKind};
 use peerage_vm::{Result, fail};
 
 use crate::state::LockMode;
@@ -51,4 +52,13 @@ pub(crate) fn lock_names(worker: &Worker) -> Result<File> {
 pub(crate) enum Disks {
     Delete,
     Keep,
+}
+
+/// Refuses a guest of which this host already has the copy `name`.
+pub(crate) fn diverged_copy_error(worker: &Worker, name: &str) -> VmError {
+    let node = &worker.context.node;
+    VmErrorKind::Exists.error(format_args!(
+        "{node} already has a guest with the same UUID, such as a diverged copy from before a recovery: save \
+         what you need of it, and run `peerage guest remove {node}/{name}`"
+    ))
 }

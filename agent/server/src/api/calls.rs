@@ -254,7 +254,7 @@ impl Agent {
         ApiError::new(ErrorCode::NodeUnreachable, message).hint(
             "`peerage node list` shows why; if the host is dead, its VMs with failover move by \
              themselves (see `peerage failover status`), and `peerage guest recover` moves its other \
-             VMs on shared storage",
+             guests on shared storage or with a replica",
         )
     }
 

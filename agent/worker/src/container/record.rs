@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tracing::info;
 
 use super::Containers;
-use crate::new_guest::check_vm_limit;
+use crate::new_guest::{check_vm_limit, diverged_copy_error};
 use crate::state::{LOCK_TIMEOUT, LockMode, StateDir};
 use crate::vm::Vm;
 
@@ -224,6 +224,14 @@ impl Containers<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Checks that this host has no container with the UUID of one that arrives.
+    pub(crate) fn check_no_diverged_copy(&self, id: &VmId) -> Result<()> {
+        match Record::read(&self.worker.state, id)?.filter(Record::exists) {
+            Some(copy) => Err(diverged_copy_error(self.worker, &copy.spec.name)),
+            None => Ok(()),
+        }
     }
 
     /// Checks that this host can take one more container, with this UUID and name.

@@ -124,10 +124,11 @@ fn plan_and_check(
 
 fn fit(containers: &Containers<'_>, offer: &ContainerOffer) -> Result<Plan> {
     let mut plan = plan_arrival(containers, &offer.spec, offer.storage.as_deref())?;
-    containers.check_room(&plan.spec)?;
     if journal::find_lock(&containers.worker.state, &plan.spec.id)?.is_some() {
         fail!(Busy, "the container is being migrated: see `peerage guest migration list`");
     }
+    containers.check_no_diverged_copy(&plan.spec.id)?;
+    containers.check_room(&plan.spec)?;
     containers.fit_disk(&mut plan, offer.used_bytes, offer.snapshots.len())?;
     Ok(plan)
 }

@@ -28,7 +28,7 @@ use super::target_host::TargetHost;
 use super::target_transfer::{ReplicaReuse, Transfer, abort, vote_or_abort, write_record};
 use super::vm::VmHandover;
 use crate::export::sockets::Sockets;
-use crate::new_guest::lock_names;
+use crate::new_guest::{diverged_copy_error, lock_names};
 use crate::operations::create::check_room;
 use crate::ownership::local::LocalOwnership;
 use crate::records::state_files;
@@ -248,9 +248,13 @@ fn shared_storages(host: &TargetHost<'_>, spec: &VmSpec) -> BTreeSet<String> {
 fn check_no_conflict(worker: &Worker, offer: &Offer, spec: &VmSpec) -> Result<()> {
     let domains = worker.hypervisor.list()?;
     let name = &spec.name;
-    if domains.iter().any(|(id, _)| *id == spec.id)
+    let is_migrating = journal::find_lock(&worker.state, &spec.id)?.is_some();
+    if !is_migrating && let Some(copy) = worker.state.read_spec(&spec.id)? {
+        return Err(diverged_copy_error(worker, &copy.name));
+    }
+    if is_migrating
+        || domains.iter().any(|(id, _)| *id == spec.id)
         || worker.state.read(&spec.id)?.is_some()
-        || journal::find_lock(&worker.state, &spec.id)?.is_some()
     {
         fail!(
             Exists,

@@ -149,8 +149,11 @@ impl<'w> Round<'w> {
             record.point.iter().flat_map(|point| point.disks.values()).map(|disk| &disk.chain)
         {
             // The user may have chosen another storage because this one is gone.
-            is_lost |= is_on(worker, chain, self.storage.as_deref())
-                && !worker.driver(&chain.volume).exists()?;
+            if is_on(worker, chain, self.storage.as_deref()) {
+                // A recovery needs the storage, even if the volume can still be reached without it.
+                locations::find(worker, chain.volume.storage_label(), StorageUse::Disks)?;
+                is_lost |= !worker.driver(&chain.volume).exists()?;
+            }
         }
         if is_lost {
             record.give_up_point();

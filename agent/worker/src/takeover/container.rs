@@ -41,6 +41,7 @@ fn make_plan(
     let Some(ContainerPoint { spec, summary, .. }) = &record.point else {
         return Err(no_replica_error());
     };
+    containers.check_no_diverged_copy(&spec.id)?;
     let mut spec = spec.clone();
     if let Some(name) = &options.name {
         spec.name = name.to_string();

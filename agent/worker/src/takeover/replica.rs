@@ -17,7 +17,7 @@ use crate::error::{cleanup_failed, interrupted};
 use crate::lease::checks::check_lease_dir;
 use crate::lease::mark_host_as_user;
 use crate::migration::TargetHost;
-use crate::new_guest::lock_names;
+use crate::new_guest::{diverged_copy_error, lock_names};
 use crate::ownership::local::LocalOwnership;
 use crate::records::state_files::StateFiles;
 use crate::replica::{Replica, ReplicaRecord};
@@ -124,13 +124,8 @@ fn make_plan(
     let offer = Offer::of_stopped_vm(recorded.clone());
     let host = TargetHost::without_source(worker, &offer)?;
     let (mut spec, mut warnings) = plan_takeover(&host, &recorded, &volumes, options)?;
-    if worker.state.read(id)?.is_some() {
-        fail!(
-            Exists,
-            "this node still has its diverged copy of {name}: remove that with `peerage guest remove {node}/{name}`",
-            name = spec.name,
-            node = worker.context.node
-        );
+    if let Some(record) = worker.state.read(id)? {
+        return Err(diverged_copy_error(worker, &record.spec.as_ref().unwrap_or(&spec).name));
     }
     check_no_conflict(worker, &spec)?;
     if point.spec.replica_failover().is_some() {

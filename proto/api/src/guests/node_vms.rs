@@ -96,13 +96,13 @@ impl NodeVms {
         if self.vms != self.containers {
             warnings.push(format!(
                 "once {node} is off, `peerage guest recover` lists the VMs that another node can \
-                 take over from shared storage"
+                 take over from shared storage or from a replica"
             ));
         }
         if let Some(containers) = join_names(&self.containers) {
             warnings.push(format!(
-                "these are containers, which another node can get only from their backups, with \
-                 `peerage guest restore`: {containers}"
+                "these are containers, which another node can get only from their replicas, with \
+                 `peerage guest recover`, or from their backups, with `peerage guest restore`: {containers}"
             ));
         }
         warnings

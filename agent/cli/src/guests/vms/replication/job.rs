@@ -6,6 +6,7 @@ use peerage_api::guests::replication::{
     AddReplicationJob, ListReplicationJobs, RemoveReplicationJob, ReplicationJobDetails,
     SetReplicationJob,
 };
+use peerage_api::guests::{Guest, ListGuests};
 
 use super::PolicyArgs;
 use crate::output::confirm::Confirmation;
@@ -73,6 +74,13 @@ pub(crate) async fn run_job_command(
             return console.print_result(&details, message);
         }
     };
+    // The job is saved, so a failure of this advice is no error.
+    let target = if details.target == "all" { String::new() } else { details.target.clone() };
+    if let Ok(guests) = client.call(&ListGuests { target }).await
+        && !guests.iter().any(Guest::is_manageable)
+    {
+        console.warn(format_args!("the job {} selects no guest yet", details.job));
+    }
     if console.wants_json() {
         return console.print_json(&details);
     }

@@ -58,8 +58,8 @@ struct PolicyArgs {
     /// The interval between two rounds, from 15s to 1d [default: 1m]
     #[arg(long, value_name = "DURATION")]
     every: Option<Span>,
-    /// The storage for the replicas, or '' for the default [default: each disk keeps the ID of its
-    /// storage]
+    /// The storage for the replicas, or '' for the default [default: the one with the ID of the guest's own,
+    /// or else the only local one]
     #[arg(long, value_name = "ID", add = object_completer("storage"))]
     storage: Option<String>,
     /// The most to send in a second, such as 100M, or 0 for the default [default: as for migrations]
@@ -99,7 +99,15 @@ pub(super) async fn replicate(
         return console.print_result(&change, &change.message);
     }
     if args.off {
-        let (node, uuid) = select_vm(guest, client).await?;
+        let (node, uuid) = match select_vm(guest, client).await {
+            Err(error) if select_replicated(guest, Risk::Destructive, client).await.is_ok() => {
+                let hint = format!(
+                    "only a replica is left: `peerage guest replicate {guest} --discard NODE` deletes it"
+                );
+                return Err(error.hint(hint).into());
+            }
+            selected => selected?,
+        };
         let question = format!("Stop replicating {guest}, and delete its replicas?");
         args.confirmation.ask(&question, console)?;
         let change = client.call(&StopReplication { node, uuid }).await?;

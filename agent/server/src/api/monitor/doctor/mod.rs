@@ -96,6 +96,7 @@ impl Agent {
                 NoticeTopic::Vitals
                 | NoticeTopic::Resources
                 | NoticeTopic::VmHealth
+                | NoticeTopic::Replication
                 | NoticeTopic::Failover => continue,
                 NoticeTopic::Migration => ("migration", Level::Failed),
                 NoticeTopic::Bulk => ("mtu", Level::Failed),

@@ -22,7 +22,7 @@ impl Agent {
         for kept in replication.replicas.iter().filter(|kept| kept.is_late) {
             let name = &kept.name;
             let age = HumanDuration::ms(kept.age_ms.unwrap_or_default());
-            findings.push(Finding::warning(
+            findings.push(Finding::failed(
                 CHECK,
                 format!("the replica of {name} is late: it is {age} old"),
                 format!("`peerage guest replicate {name} --status` shows why"),
@@ -35,6 +35,13 @@ impl Agent {
                     CHECK,
                     format!("the replication policy of {name} names no other member"),
                     format!("choose one with `peerage guest replicate {name} --to NODE`"),
+                ));
+            }
+            if guest.rounds.iter().any(|round| round.problem.is_some()) {
+                findings.push(Finding::warning(
+                    CHECK,
+                    format!("the last round of {name} has failed"),
+                    format!("`peerage guest replicate {name} --status` shows why"),
                 ));
             }
             for node in guest.diverged_on.iter().filter_map(|id| id.parse::<NodeId>().ok()) {

@@ -1,5 +1,6 @@
 //! Finds out which storages and bridges the VMs of the cluster use.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt as _};
@@ -9,12 +10,12 @@ use peerage_api::guests::vms::vm_resource;
 use peerage_api::settings::impact::ListVmUsage;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::{VmId, VmOutcome, VmRequest, VmUsage, VolumeUsage};
-use peerage_inventory::{Engine, Health, Inventory};
+use peerage_inventory::{Engine, Health, Inventory, vm_index};
 use peerage_network::Host;
 use peerage_vms::unexpected_outcome;
 use tokio::time::{Instant, timeout_at};
 
-use crate::api::failure::require_membership;
+use crate::api::failure::{read_replica, require_membership};
 use crate::api::guests::vms::AUDIT;
 use crate::api::guests::vms::planner::{network_path, storage_path};
 use crate::api::{Agent, List, Serve, Target};
@@ -42,9 +43,13 @@ impl Serve<ListVmUsage> for Agent {
 }
 
 impl Agent {
-    /// Asks each node that may have VMs what they use.
+    /// Asks each node that may have VMs or replicas what they use.
     pub(super) async fn cluster_usage(&self, caller: &Caller) -> ApiResult<Vec<NodeUsage>> {
-        require_membership(&self.node)?;
+        let membership = require_membership(&self.node)?;
+        let keepers = read_replica(&membership, |replica| {
+            BTreeSet::from_iter(vm_index::replicas(replica).map(|(_, node)| node))
+        })
+        .await?;
         let nodes = self.all_nodes();
         let inventories = self.fetch_guests_of(&nodes).await;
         let deadline = Instant::now() + TIMEOUT;
@@ -52,7 +57,7 @@ impl Agent {
         let mut queries = Vec::new();
         for node in nodes {
             let inventory = inventories.get(&node.id).map(|guests| &*guests.inventory);
-            if inventory.is_some_and(lacks_vms) {
+            if inventory.is_some_and(lacks_vms) && !keepers.contains(&node.id) {
                 continue;
             }
             let listed = inventory.map(listed_vms).unwrap_or_default();

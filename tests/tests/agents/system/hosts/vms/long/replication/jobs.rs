@@ -3,9 +3,11 @@
 use peerage_tests::hosts::Host;
 use peerage_tests::wait::{LATER, until};
 
-use super::replica::{create_vm, replicated_guests, wait_for_round, wait_until_deleted};
+use super::replica::{
+    RECOVER, create_vm, kill_source, replicated_guests, wait_for_round, wait_until_deleted,
+};
 use crate::system::hosts::vms::migration_site::migration_site;
-use crate::system::hosts::vms::site::{prints, refuses, run};
+use crate::system::hosts::vms::site::{prints, refuses, run, wait_for};
 
 /// Waits until exactly these guests have a current replica.
 #[track_caller]
@@ -41,6 +43,11 @@ fn job_replicates_the_vms_that_have_its_tag() {
     run(host, "peerage guest replication-job set main --exclude name:a");
     wait_for_replicas(host, &["b", "c"]);
 
+    prints(
+        host,
+        "peerage guest replication-job add typo --to pve-2 --target name:wbe",
+        "selects no guest",
+    );
     run(host, "peerage guest replication-job remove main --yes");
     wait_until_deleted(&site[1]);
 }
@@ -81,4 +88,26 @@ fn wrong_input_and_missing_permissions_are_refused() {
         run(host, replicate);
         wait_for_round(host, "pve-2");
     }
+}
+
+#[test]
+fn replica_on_a_removed_storage_is_reported_and_moves_to_another() {
+    let Some(mut site) = migration_site(2) else { return };
+    let host = &site[0];
+    create_vm(host, 4, "--memory 64M");
+    run(host, "peerage storage add spare type=dir path=/mnt/spare content=images --wait all");
+    run(
+        host,
+        "peerage guest replicate a --to pve-2 --storage spare --wait; peerage guest replicate a --storage ''",
+    );
+    prints(host, "peerage storage remove spare --yes --wait all", "pve-2/a (replica)");
+    refuses(host, "peerage guest replicate a --every 15s --wait", "spare");
+    wait_for(host, "peerage doctor", "the last round of a has failed");
+    run(host, "peerage guest replicate a --storage nas1 --wait");
+
+    kill_source(&mut site);
+    let survivor = &site[1];
+    prints(survivor, "peerage node remove pve-1 --yes", "replica");
+    refuses(survivor, "peerage guest replicate a --off --yes", "--discard");
+    run(survivor, RECOVER);
 }

@@ -89,6 +89,7 @@ fn vm_is_recovered_from_its_replica_and_migrates_back() {
     assert_eq!(copies(&site, "a"), ["pve-1 shut off", "pve-2 running"]);
     assert_pattern(first, 2);
 
+    refuses(second, "peerage guest migrate pve-2/a pve-1", "peerage guest remove pve-1/a");
     run(first, "peerage guest remove pve-1/a --yes");
     until("the notice ends", LATER, || has_notice(second), |raised| !raised);
     assert_replica_equal(second, first, &uuid);
