@@ -36,7 +36,7 @@ const HOST_SETUP: &str = "peerage helper allow storage network vms migration --y
 /// Takes the VM `theirs` away from peerage.
 const RELEASE: &str = "virsh dumpxml theirs | grep -v '<uuid>' >/srv/theirs.xml
     peerage guest remove pve-1/theirs --keep-disks --yes; virsh define /srv/theirs.xml
-    virsh detach-disk theirs vdz --config; virsh start theirs";
+    virsh start theirs";
 
 /// Prints the peak resident memory of each worker, in KiB.
 const WORKER_MEMORY: &str = "for pid in $(pgrep -f '^/usr/bin/peerage @vm-worker'); do

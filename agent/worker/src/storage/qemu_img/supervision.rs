@@ -23,6 +23,11 @@ const COPY_OUTPUT_BYTES_MAX: usize = OUTPUT_BYTES_MAX * 8;
 /// The most output that is kept of other commands. `qemu-img info` lists all snapshots.
 const READ_BYTES_MAX: usize = 1 << 20;
 
+/// qemu-nbd allocates a buffer for each request. By default glibc returns each to the kernel, and the page
+/// faults of the next one take two thirds of the program's time.
+const MALLOC_TUNABLES: &str =
+    "glibc.malloc.mmap_threshold=8388608:glibc.malloc.trim_threshold=67108864";
+
 impl QemuImg {
     /// Runs the program until it exits, stalls or is cancelled, and reports a copy's progress.
     pub(super) async fn supervise(&self, arguments: &[&str]) -> Result<Exit> {
@@ -31,7 +36,7 @@ impl QemuImg {
             Program::QemuNbd { .. } => "qemu-nbd",
         };
         let mut command = clean_command(program);
-        command.args(arguments);
+        command.args(arguments).env("GLIBC_TUNABLES", MALLOC_TUNABLES);
 
         let copy_bytes = self.copy_bytes;
         let is_copy = copy_bytes.is_some();
