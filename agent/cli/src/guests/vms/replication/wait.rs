@@ -1,5 +1,6 @@
 //! `peerage guest replicate --wait`, which waits until each replica is newer than the command.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use peerage_api::guests::replication::{GetReplication, GuestReplication, ReplicaStatus};
@@ -20,6 +21,8 @@ pub(super) struct RoundWait {
     started: Instant,
     /// The problems of earlier rounds, which the new policy may solve.
     old_problems: Vec<String>,
+    /// The time of the command by the clock of each node that had a complete replica, in milliseconds.
+    started_ms: BTreeMap<String, u64>,
 }
 
 impl RoundWait {
@@ -27,9 +30,28 @@ impl RoundWait {
     pub(super) async fn begin(uuid: &VmId, client: &Client) -> Result<Self, ApiError> {
         let request = GetReplication { uuid: Some(uuid.clone()) };
         let guests = client.call(&request).await?.guests;
-        let replicas = guests.into_iter().flat_map(|guest| guest.replicas);
-        let old_problems = replicas.filter_map(|replica| replica.problem).collect();
-        Ok(Self { request, started: Instant::now(), old_problems })
+        Ok(Self::after(request, guests.into_iter().flat_map(|guest| guest.replicas)))
+    }
+
+    fn after(request: GetReplication, replicas: impl Iterator<Item = ReplicaStatus>) -> Self {
+        let mut old_problems = Vec::new();
+        let mut started_ms = BTreeMap::new();
+        for ReplicaStatus { node_id, time_ms, age_ms, problem, .. } in replicas {
+            old_problems.extend(problem);
+            started_ms.extend(time_ms.zip(age_ms).map(|(time, age)| (node_id, time + age)));
+        }
+        Self { request, started: Instant::now(), old_problems, started_ms }
+    }
+
+    /// Returns whether a replica is newer than the command. The clocks of the nodes may differ.
+    fn is_new(&self, replica: &ReplicaStatus) -> bool {
+        match self.started_ms.get(&replica.node_id) {
+            Some(started_ms) => replica.time_ms.is_some_and(|time_ms| time_ms >= *started_ms),
+            // The age includes the time that its answer has taken, so the clock is read after that.
+            None => replica
+                .age_ms
+                .is_some_and(|age_ms| Duration::from_millis(age_ms) <= self.started.elapsed()),
+        }
     }
 
     /// Shows the progress until all replicas are new, or a round fails. A first copy can take
@@ -40,12 +62,14 @@ impl RoundWait {
         console: &mut Console,
     ) -> Result<(), ApiError> {
         let outcome = loop {
+            let asked = Instant::now();
             match self.poll(client).await {
                 Ok(Some(progress)) => console.set_progress_line(&progress),
                 Ok(None) => break Ok(()),
                 Err(error) => break Err(error),
             }
-            sleep(POLL_INTERVAL).await;
+            // Each answer takes work on the replicas' nodes, which must not slow the round down.
+            sleep(POLL_INTERVAL.max(asked.elapsed() * 2)).await;
         };
         console.set_progress_line("");
         outcome
@@ -53,7 +77,6 @@ impl RoundWait {
 
     /// Returns the progress, or `None` once all replicas are new.
     async fn poll(&self, client: &Client) -> Result<Option<String>, ApiError> {
-        // Ages are compared, because the clocks may differ. They are measured after this moment.
         let waited = self.started.elapsed();
         let replication = client.call(&self.request).await?;
         let guest = replication.guests.first();
@@ -66,7 +89,7 @@ impl RoundWait {
 
         let mut pending = Vec::new();
         for replica in &guest.replicas {
-            if replica.age_ms.is_some_and(|age_ms| Duration::from_millis(age_ms) <= waited) {
+            if self.is_new(replica) {
                 continue;
             }
             self.check_round(replica, waited)?;
@@ -102,4 +125,26 @@ fn check_replicated(guest: Option<&GuestReplication>) -> Result<(), ApiError> {
         _ => "the guest is not replicated, or its node does not answer",
     };
     Err(ApiError::new(ErrorCode::Failed, message.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn replica(time_ms: u64, age_ms: u64) -> ReplicaStatus {
+        let fields = json!({
+            "node": "b", "node_id": "b", "state": "ok", "storages": [], "time_ms": time_ms, "age_ms": age_ms,
+        });
+        serde_json::from_value(fields).unwrap()
+    }
+
+    #[test]
+    fn slow_answer_does_not_make_a_new_replica_look_old() {
+        let wait =
+            RoundWait::after(GetReplication { uuid: None }, [replica(1000, 500)].into_iter());
+        assert!(!wait.is_new(&replica(1499, 0)));
+        assert!(wait.is_new(&replica(1500, 3_600_000)));
+    }
 }
