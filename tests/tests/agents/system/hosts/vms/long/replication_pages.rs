@@ -6,7 +6,7 @@ use peerage_tests::wait::LATER;
 use crate::long::rollouts::in_browser;
 use crate::system::hosts::vms::backup_site::TWO_DISKS;
 use crate::system::hosts::vms::migration_site::migration_site;
-use crate::system::hosts::vms::site::{prints, run, wait_for};
+use crate::system::hosts::vms::site::{run, wait_for};
 
 /// The checkbox of the node that keeps the replica.
 const TARGET: &str = "[name='node.pve-2']";
@@ -69,9 +69,10 @@ fn vm_is_replicated_and_recovered_by_clicking() {
         browser.inspect_page("replication-recover");
         browser.click("[name=owner_is_off][type=checkbox]");
         browser.click("#recover button");
-        browser.wait_for_text_within(LATER, "main", "was recovered");
+        // A click that times out is repeated, and the page then shows the refusal of the second one.
+        wait_for(&site[1], "virsh domstate a", "running");
+        browser.console_errors();
     });
-    prints(&site[1], "virsh domstate a", "running");
 
     site[0].power_on();
     site[0].wait_booted();

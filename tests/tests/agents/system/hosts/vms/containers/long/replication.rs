@@ -21,9 +21,9 @@ fn busy_container_is_recovered_at_one_point_in_time_and_migrates_back(kind: Engi
     let check = "md5sum /srv/data; stat -c %u:%g /srv/data";
     let data = run(host, &inside("dns", check));
     let original = instance(host, "pve-1/dns");
-    run(host, "peerage storage add vms type=dir path=/mnt/vms content=images --wait all");
+    run(host, "peerage storage add isos type=dir path=/mnt/isos content=iso --wait all");
     run(host, "peerage storage add cts type=dir path=/mnt/cts content=rootdir --wait all");
-    refuses(host, &format!("{REPLICATE} --to pve-2 --storage vms"), "rootdir");
+    refuses(host, &format!("{REPLICATE} --to pve-2 --storage isos"), "content");
     run(host, &format!("{REPLICATE} --to pve-2 --storage cts"));
 
     let writer = engine(&format!("exec {original} -- sh -c '{WRITER}'"));
