@@ -58,6 +58,10 @@ impl Serve<SetReplication> for Agent {
                 .or_else(|| Some(selecting_job(replica, visibility, &guest)?.1.policy));
             if let Some(old) = &mut old {
                 // The owner becomes the home, so the former home must be named from now on.
+                if old.nodes.contains(&owner) {
+                    // It was not chosen for that node. Without it, each replica stays where it is.
+                    old.storage = None;
+                }
                 old.nodes = old.targets(owner, home_of(replica, uuid.as_str()));
             }
 

@@ -111,3 +111,17 @@ fn replica_on_a_removed_storage_is_reported_and_moves_to_another() {
     refuses(survivor, "peerage guest replicate a --off --yes", "--discard");
     run(survivor, RECOVER);
 }
+
+#[test]
+fn policy_can_change_after_a_migration_to_a_storage_of_only_its_target() {
+    let Some(site) = migration_site(2) else { return };
+    let host = &site[0];
+    create_vm(host, 4, "--memory 64M");
+    run(
+        host,
+        "peerage storage add spare type=dir path=/mnt/spare content=images nodes=pve-2 --wait all
+        peerage guest replicate a --to pve-2 --storage spare --wait
+        peerage guest migrate pve-1/a pve-2",
+    );
+    prints(&site[1], "peerage guest replicate pve-2/a --every 15s --wait", "pve-1");
+}
