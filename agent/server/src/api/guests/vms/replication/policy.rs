@@ -57,11 +57,12 @@ impl Serve<SetReplication> for Agent {
             let mut old = ReplicationPolicy::of_guest(replica, uuid.as_str())
                 .or_else(|| Some(selecting_job(replica, visibility, &guest)?.1.policy));
             if let Some(old) = &mut old {
-                // The owner becomes the home, so the former home must be named from now on.
+                // After the direction has reversed, the new target may lack the chosen storage.
+                // Without a choice, each replica stays where it is.
                 if old.nodes.contains(&owner) {
-                    // It was not chosen for that node. Without it, each replica stays where it is.
                     old.storage = None;
                 }
+                // The owner becomes the home, so the former home must be named from now on.
                 old.nodes = old.targets(owner, home_of(replica, uuid.as_str()));
             }
 

@@ -69,7 +69,7 @@ fn vm_is_replicated_and_recovered_by_clicking() {
         browser.inspect_page("replication-recover");
         browser.click("[name=owner_is_off][type=checkbox]");
         browser.click("#recover button");
-        // A click that times out is repeated, and the page then shows the refusal of the second one.
+        // `click` retries after an error, so the page may show the refusal of a second submission.
         wait_for(&site[1], "virsh domstate a", "running");
         browser.console_errors();
     });
