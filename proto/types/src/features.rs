@@ -19,10 +19,12 @@ pub enum Feature {
     StoragePins,
     /// Sends and stores the replicas of guests.
     Replicas,
+    /// Filters the traffic of guests, forwards ports, and encrypts tunnels.
+    Firewall,
 }
 
 impl Feature {
-    const ALL: &[Self] = &[Self::RecordKeys, Self::StoragePins, Self::Replicas];
+    const ALL: &[Self] = &[Self::RecordKeys, Self::StoragePins, Self::Replicas, Self::Firewall];
 
     /// Returns the name, which is part of the wire format and of the API.
     pub const fn as_str(self) -> &'static str {
@@ -30,6 +32,7 @@ impl Feature {
             Self::RecordKeys => "keys",
             Self::StoragePins => "pins",
             Self::Replicas => "rep",
+            Self::Firewall => "fw",
         }
     }
 }

@@ -77,6 +77,8 @@ pub enum NoticeTopic {
     BackupCoverage,
     /// A replica is late, or the copies of a guest have diverged.
     Replication,
+    /// The firewall of this node's guests is not in force.
+    Firewall,
 }
 
 impl NoticeTopic {
@@ -116,6 +118,7 @@ impl NoticeTopic {
         Self::BackupJobs,
         Self::BackupCoverage,
         Self::Replication,
+        Self::Firewall,
     ];
 
     /// Looks up a topic by its name.
@@ -175,6 +178,7 @@ impl NoticeTopic {
             Self::BackupJobs => "backup-jobs",
             Self::BackupCoverage => "backup-coverage",
             Self::Replication => "replication",
+            Self::Firewall => "firewall",
         }
     }
 
@@ -215,6 +219,7 @@ impl NoticeTopic {
             Self::BackupJobs => "all backup jobs can run on this node again",
             Self::BackupCoverage => "no VM of this node is missing from its backup job any more",
             Self::Replication => "no replica needs attention on this node any more",
+            Self::Firewall => "the firewall of this node's guests is in force again",
         }
     }
 
