@@ -15,6 +15,7 @@ fn find_missing() -> Result<MissingSoftware, ApiError> {
     let root = Path::new(ROOT);
     let mut names = packages::missing(root).map_err(to_api_error)?;
     names.extend(packages::unconfigured());
+    names.extend(packages::missing_wireguard(root));
     names.sort_unstable();
     names.dedup();
     Ok(MissingSoftware {

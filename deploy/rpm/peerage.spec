@@ -20,6 +20,7 @@ Summary: Makes a fleet of Linux hosts one Data Center without a master
 License: Apache-2.0 AND MIT AND MPL-2.0 AND BSD-2-Clause
 # rpmbuild adds the libraries and their symbol versions.
 Requires: systemd >= 239
+Recommends: wireguard-tools
 Requires(post): coreutils, systemd
 Requires(preun): systemd
 Requires(postun): systemd

@@ -240,6 +240,11 @@ impl Consumers {
                 changed = views.changed() => {
                     let new_views = views.borrow_and_update().clone();
                     dirty.all = invalidates_consumers(&new_views, &last_views);
+                    if new_views.revisions.network != last_views.revisions.network
+                        && let Some(consumer) = self.get(network::NETWORK)
+                    {
+                        consumer.on_change(&DirtyPaths { all: true, ..DirtyPaths::default() });
+                    }
                     last_views = new_views;
                     if changed.is_err() {
                         return;

@@ -276,6 +276,11 @@ impl Programs {
         }
     }
 
+    /// Returns the state of one of this node's port forwards.
+    pub fn forward_state(&self, forward: &peerage_network::PortForward) -> NetworkState {
+        self.network(|network| network.forward_state(forward)).unwrap_or(NetworkState::Pending)
+    }
+
     fn network<T>(&self, read: impl FnOnce(&NetworkConsumer) -> T) -> Option<T> {
         self.consumers.get(network::NETWORK)?.as_network().map(read)
     }

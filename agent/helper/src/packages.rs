@@ -38,7 +38,7 @@ struct Package {
     files: &'static [&'static str],
 }
 
-const PACKAGES: [Package; 9] = [
+const PACKAGES: [Package; 10] = [
     // The programs of `libvirt-daemon` have no unit and no configuration by themselves.
     Package {
         apt: "libvirt-daemon-system",
@@ -62,6 +62,7 @@ const PACKAGES: [Package; 9] = [
     Package { apt: "nftables", dnf: "nftables", files: &["sbin/nft", "usr/sbin/nft"] },
     // Debian's `dnsmasq` would also start a DNS server on all addresses.
     Package { apt: "dnsmasq-base", dnf: "dnsmasq", files: &["usr/sbin/dnsmasq"] },
+    Package { apt: "wireguard-tools", dnf: "wireguard-tools", files: &["usr/bin/wg"] },
 ];
 
 /// The sockets of libvirt's monolithic and modular daemons.
@@ -122,6 +123,15 @@ pub fn missing_btrfs_tools(root: &Path) -> Option<&'static str> {
     let has_package = PackageManager::detect(root) == Some(PackageManager::Apt)
         || root.join("etc/fedora-release").exists();
     (has_package && !has_tools && root.join("dev/loop-control").exists()).then_some("btrfs-progs")
+}
+
+/// Returns the package that encrypted zones need on this host if its kernel has no WireGuard. The
+/// distributions with dnf have none.
+pub fn missing_wireguard(root: &Path) -> Option<&'static str> {
+    let is_missing = PackageManager::detect(root) == Some(PackageManager::Apt)
+        && !has_any(root, &["usr/bin/wireguard-go"])
+        && !crate::network::wireguard::is_in_kernel();
+    is_missing.then_some("wireguard-go")
 }
 
 /// Returns the package of Incus or LXD for the host at `root`, unless it has one of them.

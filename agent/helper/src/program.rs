@@ -20,7 +20,7 @@ const OUTPUT_BYTES_MAX: u64 = 256 << 20;
 const MESSAGE_CHARS_MAX: usize = 400;
 
 /// Space-separated programs, and their Debian package. For some, the name for dnf follows in parentheses.
-const PACKAGES: [(&str, &str); 14] = [
+const PACKAGES: [(&str, &str); 15] = [
     ("bridge ip", "iproute2"),
     ("ceph mount.ceph rados rbd", "ceph-common"),
     ("dnsmasq", "dnsmasq-base (dnsmasq)"),
@@ -34,6 +34,7 @@ const PACKAGES: [(&str, &str); 14] = [
     ("sanlock wdmd", "sanlock"),
     ("smartctl", "smartmontools"),
     ("virsh", "libvirt-clients"),
+    ("wg", "wireguard-tools"),
     ("zfs zpool", "zfsutils-linux"),
 ];
 
@@ -104,6 +105,14 @@ pub fn run_with(
     let mut command = installed_command(argv)?;
     command.envs(variables.iter().copied());
     into_stdout(argv[0], capture(command, input))
+}
+
+/// Runs a program that forks a daemon. In a systemd unit, that needs a scope to outlive this process.
+pub(super) fn run_daemon(description: &str, argv: &[&str]) -> Result<(), ProgramError> {
+    let description = format!("--description={description}");
+    let scope = ["systemd-run", "--scope", "--collect", "--quiet", &description];
+    let scope = if std::env::var_os("INVOCATION_ID").is_some() { &scope[..] } else { &[] };
+    run_with(&[scope, argv].concat(), "", &[]).map(drop)
 }
 
 /// Runs a program with a timeout of its own. Returns its standard output.

@@ -6,14 +6,15 @@ use peerage_backups::jobs::retarget_edits;
 use peerage_backups::lineage::FormerMember;
 use peerage_crdt::{Document, Edit, Path, Replica};
 use peerage_inventory::{TAG_RECORDS, VM_HOST_RECORDS, vm_index};
+use peerage_network::PortForward;
 use peerage_settings::{map_node_refs, system_record};
 use peerage_types::id::NodeId;
 
 use crate::approval::{self, Author};
 use crate::{Access, Scope};
 
-/// Returns the edits that give the node `new` the permissions, tags, pools and backup jobs of the
-/// member `old`, which it replaces.
+/// Returns the edits that give the node `new` the permissions, tags, pools, port forwards and backup jobs
+/// of the member `old`, which it replaces.
 pub fn replacement_edits(
     replica: &Replica,
     access: &Access,
@@ -24,6 +25,12 @@ pub fn replacement_edits(
     edits.extend(vm_host_edits(replica, access, old, new));
     edits.extend(access.pools().replace_node_edits(old, new));
     edits.extend(retarget_edits(replica, &old.to_string(), &new.to_string()));
+    for forward in
+        PortForward::all(replica).into_iter().filter(|forward| forward.node == old.to_string())
+    {
+        edits.push(forward.removal());
+        edits.push(PortForward { node: new.to_string(), ..forward }.edit());
+    }
 
     if let Some(edit) = replica.document(&tags_path(old)).and_then(copy_edit) {
         edits.push((tags_path(new), edit));

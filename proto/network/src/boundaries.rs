@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use super::documents::Kind;
 use super::nft_syntax::{Rule, family, name_set};
 use super::plan::{
-    Boundaries, Cidr, ClosedSubnet, Link, LinkName, Plan, Separation, Subnet, TunnelFilter,
+    Boundaries, Cidr, ClosedSubnet, Forward, Link, LinkName, Plan, Separation, Subnet, TunnelFilter,
 };
 use super::planner::Planner;
 use super::storage_servers::Service;
@@ -103,7 +103,7 @@ impl Planner<'_> {
 
     fn tunnel_filters(&self) -> Vec<TunnelFilter> {
         let mut filters = Vec::new();
-        for tunnel in &self.result.tunnels {
+        for tunnel in &self.plain_tunnels {
             let Some(Ok(vnet)) = self.parsed.get(tunnel.vnet.as_str()) else { continue };
             let Kind::Vnet(vnet) = &vnet.kind else { continue };
             let mut peers = BTreeSet::new();
@@ -140,6 +140,14 @@ impl TunnelFilter {
 pub(super) fn forwarding_rules<'p>(plan: &'p Plan, vnets: &str) -> Vec<Rule<'p>> {
     let Boundaries { closed_subnets, separations, tunnels, storage_servers } = &plan.boundaries;
     let mut rules = Vec::new();
+    // A published port is open to the guests of all zones, as it is to the rest of the world.
+    for forward in &plan.forwards {
+        if let Forward { document, protocol, port: Some(port), .. } = forward {
+            let translated =
+                format!("meta l4proto {protocol} ct status dnat ct original proto-dst {port}");
+            rules.push((document.as_str(), format!("{translated} accept")));
+        }
+    }
     for Separation { document, inputs, outputs } in separations {
         let inputs = name_set(inputs.iter());
         let rule = format!("iifname {inputs} oifname {} drop", name_set(outputs.iter()));

@@ -1,12 +1,14 @@
 //! What the planner knows about the members.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use peerage_cluster::roster::Member;
 use sha2::{Digest, Sha256};
 
 use super::claims::Claims;
+use super::encryption::Encryption;
+use super::forwards::PortForward;
 use super::storage_servers::Service;
 
 /// A member of the cluster.
@@ -50,6 +52,12 @@ impl Host {
         let [high, low, ..]: [u8; 32] = Sha256::digest(&self.id).into();
         Ipv4Addr::new(169, 254, 64 + high % 64, low)
     }
+
+    /// Returns the address that the node with this ID has inside WireGuard.
+    pub(super) fn inner_address(id: &str) -> Ipv6Addr {
+        let [.., a, b, c, d, e, f, g, h]: [u8; 32] = Sha256::digest(id).into();
+        [0xfe, 0x80, 0, 0, 0, 0, 0, 0, a, b, c, d, e, f, g, h].into()
+    }
 }
 
 /// The members, as one node sees them.
@@ -69,6 +77,10 @@ pub struct Cluster {
     pub claims: BTreeMap<String, Claims>,
     /// The servers of the storages.
     pub storage_servers: BTreeSet<Service>,
+    /// The encrypted zones, and the members' keys.
+    pub encryption: Encryption,
+    /// The port forwards of all members.
+    pub forwards: Vec<PortForward>,
 }
 
 impl Cluster {

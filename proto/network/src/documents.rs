@@ -12,6 +12,9 @@ use super::plan::{Cidr, DhcpRange, Keyword, LinkName};
 /// Path prefix of network documents.
 pub const SECTION: &str = "network/";
 
+/// Path prefix of the system records that belong to them.
+pub const RECORDS: &str = "@network/";
+
 /// The fields of the network documents, by ID.
 pub type Documents = BTreeMap<String, BTreeMap<String, Value>>;
 
@@ -61,6 +64,7 @@ pub(super) enum Kind {
         peers: Option<Vec<String>>,
         vxlan_port: u16,
         family: Option<String>,
+        encrypted: bool,
     },
     Vnet(Vnet),
     Subnet(Subnet),
@@ -276,6 +280,25 @@ pub fn bridge_names(documents: &Documents) -> BTreeMap<String, String> {
         Some((id.to_owned(), document.ok()?.bridge_name(id)?.to_owned()))
     });
     names.collect()
+}
+
+/// Returns the subnets of each vnet, each with its gateway.
+pub fn subnets_by_vnet(
+    documents: &Documents,
+) -> BTreeMap<String, Vec<(ipnet::IpNet, Option<IpAddr>)>> {
+    let mut vnets = BTreeMap::<_, Vec<_>>::new();
+    for (id, document) in parse(documents) {
+        match document.map(|document| document.kind) {
+            Ok(Kind::Vnet(_)) => {
+                vnets.entry(id.to_owned()).or_default();
+            }
+            Ok(Kind::Subnet(subnet)) => {
+                vnets.entry(subnet.vnet).or_default().push((subnet.cidr.0.trunc(), subnet.gateway))
+            }
+            _ => {}
+        }
+    }
+    vnets
 }
 
 /// Says which zone or vnet a document has lost, directly or through its vnet.

@@ -1,7 +1,8 @@
 //! The packet filter rules of a plan.
 
 use super::boundaries::{forwarding_rules, input_rules};
-use super::nft_syntax::{Rule, family, name_set};
+use super::forwards::{return_table, translation_table};
+use super::nft_syntax::{NftTable, Rule, family, name_set};
 use super::plan::{BlockedRoute, ClosedSubnet, Link, LinkKind, Plan};
 
 const NAT_CHAIN: &str = "nat hook postrouting priority srcnat";
@@ -10,19 +11,8 @@ const FORWARD_CHAIN: &str = "filter hook forward priority 0";
 /// The source ports for guests behind NAT. NFS and other services trust a lower one as that of root.
 const UNPRIVILEGED_PORTS: &str = "1024-65535";
 
-/// An nftables table that peerage owns.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NftTable<'p> {
-    /// Its family and name.
-    pub name: &'static str,
-    /// A script for `nft -f` that replaces the table atomically, or removes it if it has no rules.
-    pub script: String,
-    /// The IDs of the documents that have rules in it.
-    pub documents: Vec<&'p str>,
-}
-
 /// Returns the tables for a plan. They are separate because a kernel may support only some of them.
-pub fn nft_tables(plan: &Plan) -> [NftTable<'_>; 7] {
+pub fn nft_tables(plan: &Plan) -> [NftTable<'_>; 9] {
     let mut nat = vec![];
     let mut routing = vec![];
     let mut anycast = vec![];
@@ -89,6 +79,8 @@ pub fn nft_tables(plan: &Plan) -> [NftTable<'_>; 7] {
         table("bridge peerage_anycast", "filter hook output priority 0", anycast),
         table("bridge peerage_gateways", "filter hook prerouting priority -200", gateways),
         table("bridge peerage_isolation", FORWARD_CHAIN, isolation),
+        translation_table(plan),
+        return_table(plan),
     ]
 }
 
@@ -123,13 +115,8 @@ fn is_bridge(link: &Link) -> bool {
 
 fn table<'p>(name: &'static str, chain_type: &str, rules: Vec<Rule<'p>>) -> NftTable<'p> {
     let (documents, rules): (Vec<_>, Vec<_>) = rules.into_iter().unzip();
-    // Deleting a missing table is an error, and creating an existing one is not.
-    let mut script = format!("table {name}\ndelete table {name}\n");
-    if !rules.is_empty() {
-        let rules = rules.join("\n");
-        script += &format!("table {name} {{\nchain main {{\ntype {chain_type};\n{rules}\n}}\n}}\n");
-    }
-    NftTable { name, script, documents }
+    let rules = rules.join("\n");
+    NftTable::new(name, documents, &format!("chain main {{\ntype {chain_type};\n{rules}\n}}"))
 }
 
 /// Returns the iptables rules that let the traffic of the plan's bridges pass a `FORWARD` chain with the
@@ -144,6 +131,9 @@ pub fn forward_rules(plan: &Plan, is_ipv6: bool) -> Vec<String> {
             continue;
         }
         rules.push(format!("-i {name} -j ACCEPT"));
+        if !is_ipv6 && plan.forwards.iter().any(|forward| forward.port.is_some()) {
+            rules.push(format!("-o {bridge} -m conntrack --ctstate DNAT -j ACCEPT"));
+        }
         rules.push(format!("-o {bridge} -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT"));
         let routed = link.subnets.iter().filter(|subnet| link.is_guest_only && !subnet.snat);
         let routed = routed

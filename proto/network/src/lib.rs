@@ -4,8 +4,8 @@
 //! does not trust the agent, so a plan consists only of types that are validated when deserialized.
 //!
 //! `documents` parses the settings, and `conflicts` finds those that cannot take effect. The `planner`
-//! builds the plan with `gateways`, `tunnels`, `leases` and `boundaries`. `firewall` and `dhcp` render
-//! it for nftables and dnsmasq, and `monitor` judges the probes of its tunnels.
+//! builds the plan with `gateways`, `tunnels`, `encryption`, `forwards`, `leases` and `boundaries`.
+//! `firewall` and `dhcp` render it for nftables and dnsmasq, and `monitor` judges the probes of its tunnels.
 
 mod boundaries;
 mod checkpoint;
@@ -16,7 +16,9 @@ mod dependencies;
 mod dhcp;
 mod documents;
 mod elements;
+mod encryption;
 mod firewall;
+mod forwards;
 mod gateways;
 mod leases;
 mod monitor;
@@ -37,17 +39,26 @@ pub use cluster::{Cluster, Host};
 pub use conflicts::{Conflict, find_conflicts};
 pub use dependencies::{GuestBridge, bridges_of_host};
 pub use dhcp::{VnetDhcp, dnsmasq_options, vnet_dhcp};
-pub use documents::{Documents, SECTION, bridge_names, guest_bridges, nodes_by_document};
+pub use documents::{
+    Documents, RECORDS, SECTION, bridge_names, guest_bridges, nodes_by_document, subnets_by_vnet,
+};
 pub use elements::Element;
-pub use firewall::{NftTable, forward_rules, guard_table, nft_tables};
+pub use encryption::{Encryption, encryption_edits};
+pub use firewall::{forward_rules, guard_table, nft_tables};
+pub use forwards::{FORWARD_RECORDS, ForwardTarget, PortForward, RETURN_TABLE};
 pub use gateways::small_mtu_problem;
 pub use leases::{claims_edit, next_claims, parse_leases, read_claims};
 pub use monitor::{CHECK_INTERVAL, TunnelMonitor, TunnelState};
+pub use nft_syntax::NftTable;
 pub use plan::{
     Cidr, DhcpRange, ETHERNET_MTU, HOST_GROUP, IPV6_MTU_MIN, Keyword, Link, LinkKind, LinkName,
-    Plan, Route, Subnet, VLAN_TAG_BYTES, VNET_GROUP, vxlan_overhead,
+    Plan, Route, Subnet, Transport, VLAN_TAG_BYTES, VNET_GROUP, WIREGUARD_PORT, WireGuardPeer,
+    encryption_overhead, vxlan_overhead,
 };
 pub use planner::{NodePlan, plan_for_host};
-pub use record::{RECORDS, Underlay, read_documents, record_edits};
+pub use record::{Underlay, read_documents, record_edits};
 pub use request::{NetworkAction, NetworkReport, NetworkRequest, Probe, ProbeOutcome};
 pub use storage_servers::{Service, storage_servers};
+
+/// The start of the paths of all system records on which a plan depends.
+pub const PLANNED_RECORDS: &str = "@network";

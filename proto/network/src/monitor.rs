@@ -3,13 +3,15 @@
 //! A round probes a bounded number of peers for each vnet, longest overdue first. The traffic of a
 //! node therefore does not grow with the cluster; the time until all peers are probed again does.
 //! A tunnel moves to another address of a peer only after a probe to that address was answered.
+//! WireGuard has one endpoint for each peer, so an encrypted tunnel tries the next one after a failure.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use super::cluster::Host;
 use super::documents::SECTION;
-use super::plan::vxlan_overhead;
+use super::plan::{INNER_PORT, WIREGUARD_PORT, vxlan_overhead};
 use super::request::{Probe, ProbeOutcome};
 use super::tunnels::{Tunnel, TunnelPeer};
 
@@ -53,6 +55,8 @@ struct PathState {
     failure: Option<Failure>,
     /// Whether the next probe should follow at once.
     is_urgent: bool,
+    /// The endpoints to try in turn, if the tunnel is encrypted.
+    endpoints: Vec<IpAddr>,
 }
 
 #[derive(Debug)]
@@ -72,6 +76,7 @@ impl PathState {
             has_worked: false,
             failure: None,
             is_urgent: true,
+            endpoints: Vec::new(),
         }
     }
 
@@ -88,6 +93,17 @@ impl PathState {
 
     fn is_pending(&self) -> bool {
         self.confirmed_failure().is_none() && (!self.has_worked || self.failure.is_some())
+    }
+
+    /// Moves to the next endpoint once the current one has failed often enough.
+    fn rotate_endpoint(&mut self) {
+        let is_due =
+            self.failure.as_ref().is_some_and(|failure| failure.count.is_multiple_of(FAILURES_MIN));
+        if is_due && self.confirmed_failure().is_some() {
+            let later =
+                self.endpoints.iter().skip_while(|address| **address != self.address).skip(1);
+            self.address = *later.chain(&self.endpoints).next().unwrap_or(&self.address);
+        }
     }
 
     /// Returns the address to probe. Every second round tries another one, if there is a reason to.
@@ -122,10 +138,12 @@ impl TunnelMonitor {
         for tunnel in tunnels {
             for peer in &tunnel.peers {
                 let key = (tunnel.vnet.clone(), peer.id.clone());
-                let state = match old.remove(&key) {
+                let mut state = match old.remove(&key) {
                     Some(state) if state.address == peer.address && !peer.is_offline => state,
                     _ => PathState::new(peer.address),
                 };
+                state.endpoints =
+                    if tunnel.is_encrypted { peer.candidates.clone() } else { Vec::new() };
                 self.paths.insert(key, state);
             }
         }
@@ -156,12 +174,17 @@ impl TunnelMonitor {
                 if round.len() < PROBES_PER_ROUND && !is_ambiguous {
                     let device = tunnel.device.clone();
                     let targets = peer.probe_targets.clone();
-                    let address = state.next_address(peer);
+                    let address =
+                        if tunnel.is_encrypted { state.address } else { state.next_address(peer) };
                     round.push((peer.id.clone(), Probe { device, address, targets }));
                 }
             }
-            for (peer, probe) in round {
+            for (peer, mut probe) in round {
+                let inner = Host::inner_address(&peer).into();
                 self.in_flight.push(((tunnel.vnet.clone(), peer), probe.address));
+                if tunnel.is_encrypted {
+                    probe.address = inner;
+                }
                 probes.push(probe);
             }
         }
@@ -188,6 +211,7 @@ impl TunnelMonitor {
                     let count = earlier.map_or(1, |failure| failure.count.saturating_add(1));
                     let first_at = earlier.map_or(now, |failure| failure.first_at);
                     state.failure = Some(Failure { outcome, count, first_at, latest_at: now });
+                    state.rotate_endpoint();
                 }
             }
             // A trial of another address must not delay the check of the one in use.
@@ -290,6 +314,10 @@ fn describe_failure(tunnel: &Tunnel, outcome: ProbeOutcome, peers: &str) -> Stri
         ),
         ProbeOutcome::NoRoute => format!(
             "this host has no route to {peers}: check the node's links, or list addresses in `peers`"
+        ),
+        _ if tunnel.is_encrypted => format!(
+            "the encrypted tunnel gets no answer from {peers}: check that the vnet is applied there, and \
+             that UDP ports {WIREGUARD_PORT} and {INNER_PORT} are open in both directions"
         ),
         _ => format!(
             "the tunnel gets no answer from {peers}: check that the vnet is applied there, and that \

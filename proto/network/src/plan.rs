@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -25,6 +25,12 @@ pub const IPV6_MTU_MIN: u32 = 1280;
 /// The size of a VLAN tag, in bytes.
 pub const VLAN_TAG_BYTES: u32 = 4;
 
+/// The UDP port of WireGuard.
+pub const WIREGUARD_PORT: u16 = 4748;
+
+/// The UDP port of the VXLAN packets inside WireGuard.
+pub(super) const INNER_PORT: u16 = 4749;
+
 /// The devices of one node. Each comes after those that it is built on.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
@@ -36,6 +42,38 @@ pub struct Plan {
     /// What may enter and leave the vnets.
     #[serde(default)]
     pub boundaries: Boundaries,
+    /// The guests' ports that are published on this node or on others.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub forwards: Vec<Forward>,
+}
+
+/// A guest's port that a node publishes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Forward {
+    /// The ID of the guest's subnet.
+    pub(super) document: String,
+    /// The protocol.
+    pub protocol: Transport,
+    /// This node's port. `None` if another node publishes it, to which this one returns the replies.
+    pub port: Option<u16>,
+    pub(super) address: Ipv4Addr,
+    pub(super) guest_port: u16,
+}
+
+/// A protocol that has ports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Transport {
+    /// TCP.
+    Tcp,
+    /// UDP.
+    Udp,
+}
+
+impl fmt::Display for Transport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Self::Tcp { "tcp" } else { "udp" })
+    }
 }
 
 /// The filters of one node.
@@ -132,6 +170,9 @@ pub struct Link {
     pub is_guest_only: bool,
     /// Whether the guests on this node's bridge are kept from reaching each other.
     pub isolates_ports: bool,
+    /// The one of a bridge's two tunnels that only receives, while its zone switches to encryption.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby_port: Option<LinkName>,
 }
 
 impl Link {
@@ -154,6 +195,7 @@ impl Link {
             is_anycast: false,
             is_guest_only: false,
             isolates_ports: false,
+            standby_port: None,
         }
     }
 
@@ -161,6 +203,7 @@ impl Link {
     pub fn lower_devices(&self) -> impl Iterator<Item = &LinkName> {
         let parent = match &self.kind {
             LinkKind::Vlan { parent, .. } | LinkKind::Macvlan { parent } => Some(parent),
+            LinkKind::Vxlan { via, .. } => via.as_ref(),
             _ => None,
         };
         parent.into_iter().chain(&self.ports)
@@ -232,6 +275,18 @@ pub enum LinkKind {
         /// none, the routes to the peers decide.
         #[serde(default)]
         sources: Vec<IpAddr>,
+        /// The WireGuard device that it runs in.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        via: Option<LinkName>,
+    },
+    /// The WireGuard device.
+    WireGuard {
+        /// Its link-local address.
+        address: Ipv6Addr,
+        /// The members that it connects to.
+        peers: Vec<WireGuardPeer>,
+        /// Whether a zone depends on it. Otherwise the zones stay plain if the host lacks WireGuard.
+        is_required: bool,
     },
     /// A second MAC address on a bridge, for the gateways that all nodes share.
     Macvlan {
@@ -244,6 +299,44 @@ pub enum LinkKind {
 /// UDP (8), and IPv4 (20) or IPv6 (40).
 pub const fn vxlan_overhead(is_ipv6: bool) -> u32 {
     if is_ipv6 { 70 } else { 50 }
+}
+
+/// Returns the bytes that an encrypted tunnel adds: VXLAN over IPv6, and then WireGuard (32), UDP (8),
+/// and IPv4 (20) or IPv6 (40).
+pub const fn encryption_overhead(is_ipv6: bool) -> u32 {
+    vxlan_overhead(true) + if is_ipv6 { 80 } else { 60 }
+}
+
+/// A member, as WireGuard reaches it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WireGuardPeer {
+    /// Its key.
+    pub key: PublicKey,
+    /// Its address in the underlay.
+    pub endpoint: IpAddr,
+    /// The only address from which it may send inside.
+    pub inner: Ipv6Addr,
+}
+
+/// A public key of WireGuard, in Base64.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String")]
+pub struct PublicKey(String);
+
+impl TryFrom<String> for PublicKey {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        let is_valid =
+            data_encoding::BASE64.decode(text.as_bytes()).is_ok_and(|key| key.len() == 32);
+        if is_valid && text.len() == 44 { Ok(Self(text)) } else { Err("key") }
+    }
+}
+
+impl fmt::Display for PublicKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
 }
 
 /// A route to a subnet on a bridge.

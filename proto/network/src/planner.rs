@@ -7,9 +7,12 @@ use sha2::{Digest, Sha256};
 use super::cluster::Cluster;
 use super::conflicts::conflicts_of;
 use super::documents::{self, Document, Documents, Kind, Parsed, SECTION, Vnet};
+use super::encryption::{Stage, encrypted_name};
+use super::forwards::PortForward;
 use super::leases::Pool;
 use super::plan::{
-    ETHERNET_MTU, Keyword, Link, LinkKind, LinkName, Plan, VLAN_TAG_BYTES, vxlan_overhead,
+    ETHERNET_MTU, Keyword, Link, LinkKind, LinkName, Plan, VLAN_TAG_BYTES, encryption_overhead,
+    vxlan_overhead,
 };
 use super::tunnels::{self, Tunnel};
 
@@ -26,6 +29,12 @@ pub struct NodePlan {
     pub warnings: BTreeMap<String, String>,
     /// The tunnels to probe.
     pub tunnels: Vec<Tunnel>,
+    /// The encrypted tunnels that must work before their zones switch to them.
+    pub standbys: Vec<Tunnel>,
+    /// The IDs of the nodes of each such zone, by the zone's ID.
+    pub(super) switching_zones: BTreeMap<String, BTreeSet<String>>,
+    /// This node's forwards that have a target, each with its subnet's ID or why it cannot work.
+    pub forwards: Vec<(PortForward, Result<String, String>)>,
     /// The DHCP ranges that every node of a subnet serves, by the subnet's ID.
     pub pools: BTreeMap<String, Pool>,
 }
@@ -33,7 +42,8 @@ pub struct NodePlan {
 /// Returns the plan for this node.
 pub fn plan_for_host(documents: &Documents, cluster: &Cluster) -> NodePlan {
     let parsed = documents::parse(documents);
-    let mut planner = Planner { parsed: &parsed, cluster, result: NodePlan::default() };
+    let result = NodePlan::default();
+    let mut planner = Planner { parsed: &parsed, cluster, plain_tunnels: Vec::new(), result };
     let nodes = documents::nodes_by_document(documents);
     let local = nodes.iter().filter(|(_, nodes)| cluster.me.is_among(nodes.as_deref()));
     let local = BTreeSet::from_iter(local.map(|(id, _)| *id));
@@ -68,6 +78,7 @@ pub fn plan_for_host(documents: &Documents, cluster: &Cluster) -> NodePlan {
         planner.add_subnet(id, document);
     }
     planner.route_between_vnets();
+    planner.add_forwards();
     planner.add_boundaries();
     planner.sort_by_dependency();
     planner.result
@@ -76,6 +87,8 @@ pub fn plan_for_host(documents: &Documents, cluster: &Cluster) -> NodePlan {
 pub(super) struct Planner<'p> {
     pub(super) parsed: &'p Parsed<'p>,
     pub(super) cluster: &'p Cluster,
+    /// The plain tunnels, with the peers from which they accept packets.
+    pub(super) plain_tunnels: Vec<Tunnel>,
     pub(super) result: NodePlan,
 }
 
@@ -145,6 +158,7 @@ impl Planner<'_> {
         let Some(zone) = document.parent(self.parsed) else { return };
         self.warn_if_legacy(id, document);
         let mut mtu = vnet_mtu(zone, document, 0);
+        let mut standby_port = None;
         let uplink = match (&zone.kind, vnet.tag) {
             (Kind::Vlan { bridge }, Some(tag)) => {
                 let is_nested = false;
@@ -164,29 +178,11 @@ impl Planner<'_> {
                     Some(outer)
                 }
             }
-            (Kind::Vxlan { vxlan_port: port, .. }, Some(vni)) => {
-                let ends = tunnels::tunnel_ends(id, document, zone, self.parsed, self.cluster);
-                for problem in &ends.problems {
-                    self.report(&vnet.zone, problem);
-                    self.report(id, problem);
-                }
-                let is_ipv6 = ends.is_ipv6;
-                let sources = ends.sources;
-                let peers = BTreeSet::from_iter(ends.peers.iter().map(|peer| peer.address));
-                let peers = peers.into_iter().collect();
-                mtu = vnet_mtu(zone, document, vxlan_overhead(is_ipv6));
-                let kind = LinkKind::Vxlan { vni, port: *port, is_ipv6, peers, sources };
-                let device = self.add_uplink(id, kind, mtu);
-                let tunnel = Tunnel {
-                    vnet: id.to_owned(),
-                    zone: vnet.zone.clone(),
-                    device: device.clone(),
-                    port: *port,
-                    is_ipv6,
-                    peers: ends.peers,
-                };
-                self.result.tunnels.push(tunnel);
-                Some(device)
+            (Kind::Vxlan { .. }, Some(vni)) => {
+                let tunnels = self.add_tunnels(id, vnet, vni, document, zone);
+                mtu = tunnels.mtu;
+                standby_port = tunnels.standby;
+                Some(tunnels.active)
             }
             _ => None,
         };
@@ -197,16 +193,89 @@ impl Planner<'_> {
             mtu,
             // Without a fixed address, a bridge takes that of a port, and changes it as guests start.
             mac: Some(derived_mac(&format!("{id} {}", self.cluster.mac_seed))),
-            ports: uplink.into_iter().collect(),
+            ports: uplink.into_iter().chain(standby_port.clone()).collect(),
+            standby_port,
             isolates_ports: vnet.isolate_ports,
             ..Link::new(id, name.clone(), kind)
         });
     }
 
+    /// Adds the plain tunnel of a vnet, the encrypted one, or both.
+    fn add_tunnels(
+        &mut self,
+        id: &str,
+        vnet: &Vnet,
+        vni: u32,
+        document: &Document,
+        zone: &Document,
+    ) -> Tunnels {
+        let ends = tunnels::tunnel_ends(id, document, zone, self.parsed, self.cluster);
+        for problem in &ends.problems {
+            self.report(&vnet.zone, problem);
+            self.report(id, problem);
+        }
+        let tunnels::TunnelEnds { is_ipv6, sources, peers, .. } = ends;
+        let port = if let Kind::Vxlan { vxlan_port, .. } = zone.kind { vxlan_port } else { 0 };
+        let addresses = BTreeSet::from_iter(peers.iter().map(|peer| peer.address));
+        let plain = Tunnel {
+            vnet: id.to_owned(),
+            zone: vnet.zone.clone(),
+            device: plain_name(vni),
+            port,
+            is_ipv6,
+            is_encrypted: false,
+            peers,
+        };
+        let mut mtu = vnet_mtu(zone, document, vxlan_overhead(is_ipv6));
+        let stage = self.stage_of(&vnet.zone, zone);
+        let encrypted = (stage != Stage::Plain).then(|| {
+            let mtu = *mtu.get_or_insert(ETHERNET_MTU - encryption_overhead(is_ipv6));
+            self.encrypt(&plain, vni, mtu, stage)
+        });
+
+        let mut tunnels = Tunnels { active: plain.device.clone(), standby: None, mtu };
+        let (accepted, flooded) = match encrypted {
+            Some((tunnel, kind)) if stage == Stage::Encrypted => {
+                tunnels.active = self.add_uplink(id, kind, mtu);
+                self.result.tunnels.push(tunnel);
+                let stragglers = self.stragglers(&plain);
+                if stragglers.peers.is_empty() {
+                    return tunnels;
+                }
+                tunnels.standby = Some(plain.device);
+                (stragglers, Vec::new())
+            }
+            encrypted => {
+                let keys = &self.cluster.encryption.keys;
+                if let Some((mut tunnel, kind)) = encrypted
+                    && keys.contains_key(&self.cluster.me.id)
+                    && tunnel.peers.iter().all(|peer| keys.contains_key(&peer.id))
+                {
+                    tunnels.standby = Some(self.add_uplink(id, kind, mtu));
+                    // The plain tunnel chooses the addresses.
+                    for peer in &mut tunnel.peers {
+                        peer.candidates.clear();
+                    }
+                    self.result.standbys.push(tunnel);
+                }
+                self.result.tunnels.push(plain.clone());
+                (plain, addresses.into_iter().collect())
+            }
+        };
+        self.plain_tunnels.push(accepted);
+        self.add_uplink(
+            id,
+            LinkKind::Vxlan { vni, port, is_ipv6, peers: flooded, sources, via: None },
+            mtu,
+        );
+        tunnels
+    }
+
     /// Adds a device that connects a vnet to other nodes, unless it is there. Returns its name.
     fn add_uplink(&mut self, id: &str, kind: LinkKind, mtu: Option<u32>) -> LinkName {
         let name = match &kind {
-            LinkKind::Vxlan { vni, .. } => format!("pvx{vni}"),
+            LinkKind::Vxlan { vni, via: Some(_), .. } => encrypted_name(*vni).to_string(),
+            LinkKind::Vxlan { vni, .. } => plain_name(*vni).to_string(),
             LinkKind::Vlan { parent, id: tag, .. } => {
                 let [a, b, c, ..] = hash(parent.as_str());
                 format!("pvl{a:02x}{b:02x}{c:02x}.{tag}")
@@ -242,6 +311,17 @@ impl Planner<'_> {
             self.report(&link.document, problem);
         }
     }
+}
+
+/// The devices that connect a VXLAN vnet to the other nodes.
+struct Tunnels {
+    active: LinkName,
+    standby: Option<LinkName>,
+    mtu: Option<u32>,
+}
+
+fn plain_name(vni: u32) -> LinkName {
+    LinkName::try_from(format!("pvx{vni}")).expect("it has at most 11 characters")
 }
 
 /// Returns the MTU that the zone sets, or else what the underlay leaves. A legacy vnet has no default.

@@ -4,7 +4,7 @@
 //! the vnet is created decides them once, in the same commit. A vnet or bridge without a record was
 //! created by a version up to 8b12463e, and keeps that version's behaviour until a user adopts it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use peerage_cluster::roster::Roster;
@@ -13,12 +13,10 @@ use peerage_settings::effective_fields;
 use serde_json::{Value, json};
 
 use super::cluster::Host;
-use super::documents::{self, Document, Documents, Kind, Parsed, Record, SECTION};
-use super::plan::{ETHERNET_MTU, LinkName};
+use super::documents::{self, Document, Documents, Kind, Parsed, RECORDS, Record, SECTION};
+use super::encryption::{Encryption, vnets_of, wants_encryption, zone_edit};
+use super::plan::{ETHERNET_MTU, LinkName, encryption_overhead, vxlan_overhead};
 use super::tunnels::{configured_family, named_hosts, prefers_ipv6};
-
-/// Path prefix of the records.
-pub const RECORDS: &str = "@network/";
 
 /// The only field of a record, so that concurrent records do not mix.
 const FIELD: &str = "record";
@@ -37,6 +35,8 @@ pub trait Underlay {
     fn route_mtu(&self, address: IpAddr) -> Option<u32>;
     /// Returns the MTU of a device.
     fn device_mtu(&self, name: &LinkName) -> Option<u32>;
+    /// Returns whether no member is known to be too old for encrypted zones.
+    fn can_encrypt(&self) -> bool;
 }
 
 /// Returns the network documents with their records. `nodes` has IDs, which survive a rename.
@@ -87,6 +87,36 @@ pub fn record_edits(
     let hosts = underlay.hosts();
     let parsed = documents::parse(&enabled);
 
+    // A zone without vnets needs no switching. A disabled one, as from an import, may have to meet others.
+    let marked = Encryption::read(replica).zones;
+    let zones =
+        written.keys().filter_map(|id| match &parsed.get(id.as_str())?.as_ref().ok()?.kind {
+            Kind::Vnet(vnet) => Some(vnet.zone.as_str()),
+            _ => Some(id.as_str()),
+        });
+    let mut encrypted = BTreeSet::new();
+    let mut marks = Vec::new();
+    for id in BTreeSet::from_iter(zones) {
+        let Some(Ok(zone @ Document { kind: Kind::Vxlan { encrypted: is_allowed, .. }, .. })) =
+            parsed.get(id)
+        else {
+            continue;
+        };
+        let is_wanted = wants_encryption(zone, &parsed, hosts.iter())
+            && field(&after, id, "disable") != Some(&Value::Bool(true));
+        let is_empty = vnets_of(&documents::parse(&without_disable(&before)), id).next().is_none();
+        let is_marked = match is_empty {
+            true => is_wanted && underlay.can_encrypt(),
+            false => *is_allowed && marked.contains(id),
+        };
+        if is_marked != marked.contains(id) {
+            marks.push(zone_edit(id, is_marked));
+        }
+        if is_wanted || is_marked {
+            encrypted.insert(id);
+        }
+    }
+
     // A record is decided when its document is created, moves to another zone, or is adopted.
     let records = written.keys().filter_map(|id| {
         let document = parsed.get(id.as_str())?.as_ref().ok()?;
@@ -104,7 +134,12 @@ pub fn record_edits(
         if !is_due || !matches!(document.kind, Kind::Vnet(_) | Kind::Bridge { .. }) {
             return None;
         }
-        let record = decide_record(document, &parsed, &hosts, is_adopted, underlay);
+        let mut record = decide_record(document, &parsed, &hosts, is_adopted, underlay);
+        if !is_adopted && document.parent_id().is_some_and(|zone| encrypted.contains(zone)) {
+            // What carries an encrypted vnet is WireGuard. A node of 0.4 arrives at the same MTU.
+            let overhead = encryption_overhead(record.is_ipv6) - vxlan_overhead(record.is_ipv6);
+            record.underlay_mtu = record.underlay_mtu.saturating_sub(overhead);
+        }
         let set = BTreeMap::from([(Field::named(FIELD).ok()?, json!(record))]);
         Some((format!("{RECORDS}{id}").parse().ok()?, Edit { set, ..Edit::default() }))
     });
@@ -116,7 +151,7 @@ pub fn record_edits(
             && replica.document(&format!("{SECTION}{id}").parse().ok()?).is_none();
         is_orphan.then(|| (path.clone(), Edit { remove: true, ..Edit::default() }))
     });
-    records.chain(orphans).collect()
+    records.chain(marks).chain(orphans).collect()
 }
 
 fn field<'d>(documents: &'d Documents, id: &str, name: &str) -> Option<&'d Value> {

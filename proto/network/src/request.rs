@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::claims::Leases;
 use super::elements::Element;
-use super::plan::{LinkName, Plan};
+use super::plan::{LinkName, Plan, PublicKey};
 
 /// A request about one plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +56,8 @@ pub struct NetworkReport {
     pub leases: Option<BTreeMap<String, Leases>>,
     /// The outcome of each probe, in the order of the request.
     pub probes: Vec<ProbeOutcome>,
+    /// The public key of the WireGuard device, if the host has that.
+    pub wireguard_key: Option<PublicKey>,
 }
 
 /// A full-size packet to send to one end of a tunnel.

@@ -19,6 +19,8 @@ pub struct Tunnel {
     pub(super) device: LinkName,
     pub(super) port: u16,
     pub(super) is_ipv6: bool,
+    /// Whether it runs in WireGuard. The addresses of its peers are then the endpoints of that.
+    pub(super) is_encrypted: bool,
     pub(super) peers: Vec<TunnelPeer>,
 }
 

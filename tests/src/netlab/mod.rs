@@ -101,6 +101,11 @@ impl Lab {
         Ok(())
     }
 
+    /// Returns the namespace of the switch between the hosts.
+    pub fn switch(&self) -> &Arc<Namespace> {
+        &self.switch
+    }
+
     /// Returns the number of hosts.
     pub fn host_count(&self) -> usize {
         self.hosts.len()

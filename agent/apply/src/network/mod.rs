@@ -4,6 +4,7 @@
 //! helper repair what differs. A change that could cut the host off gets a `rollback` unless the
 //! `witnesses`, this node's peers, still respond after it.
 
+mod encryption;
 mod reconciler;
 mod rollback;
 mod underlay;
@@ -16,7 +17,7 @@ use std::time::Duration;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use peerage_crdt::{Path, Stamp};
-use peerage_network::{SECTION, read_documents};
+use peerage_network::{PortForward, SECTION, read_documents};
 use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 
@@ -64,6 +65,8 @@ struct Observation {
     warnings: BTreeMap<String, String>,
     /// The guests' ports that have lost their bridge.
     detached: BTreeMap<String, Vec<String>>,
+    /// This node's forwards, each with its subnet or why it cannot work.
+    forwards: Vec<(PortForward, Result<String, String>)>,
     /// The devices that the plan names.
     devices: BTreeSet<String>,
 }
@@ -114,6 +117,19 @@ impl NetworkConsumer {
     /// Returns what users should know about a document that does take effect.
     pub(super) fn warning_of(&self, path: &Path) -> Option<String> {
         self.last_round().observation.warnings.get(id_of(path)).cloned()
+    }
+
+    /// Returns whether the kernel has the rules of one of this node's forwards.
+    pub(super) fn forward_state(&self, forward: &PortForward) -> NetworkState {
+        let round = self.last_round();
+        let Observation { forwards, pending, problems, .. } = &round.observation;
+        match forwards.iter().find(|(planned, _)| planned == forward) {
+            Some((_, Err(why))) => NetworkState::Failed(why.clone()),
+            Some((_, Ok(subnet))) if !pending.contains(subnet) => {
+                problems.get(subnet).cloned().map_or(NetworkState::Active, NetworkState::Failed)
+            }
+            _ => NetworkState::Pending,
+        }
     }
 
     /// Returns the names of the devices that the plan creates or uses.

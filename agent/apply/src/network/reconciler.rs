@@ -43,6 +43,7 @@ pub(super) struct Reconciler {
     /// The weighted count of the rollbacks which suggest that the pending change cuts this node off.
     pub(super) strikes: u32,
     monitor: TunnelMonitor,
+    pub(super) standby_monitor: TunnelMonitor,
     /// The origin of the monitor's clock.
     started: Option<Instant>,
     failed_change: Option<FailedChange>,
@@ -154,6 +155,7 @@ impl Reconciler {
         let mut observation = Observation {
             documents: written.documents,
             warnings: written.warnings,
+            forwards: written.forwards,
             ..Observation::default()
         };
         let affected =
@@ -161,8 +163,10 @@ impl Reconciler {
         let interval = match outcome {
             Ok(Some(report)) => {
                 let has_claimed = claim_addresses(&cluster, &round, &report).await;
+                let is_switching =
+                    self.advance_encryption(&cluster, &round, &report, &mut observation).await;
                 let is_outstanding = self.add_findings(&mut observation, report, &round);
-                let is_urgent = is_outstanding || has_new_endpoints || has_claimed;
+                let is_urgent = is_outstanding || is_switching || has_new_endpoints || has_claimed;
                 Some(if is_urgent { URGENT_INTERVAL } else { CHECK_INTERVAL })
             }
             // The change was rolled back.
@@ -251,17 +255,23 @@ impl Reconciler {
 
     /// Compares the host with the plan, without the elements that it refuses, and probes the tunnels.
     async fn check(&mut self, round: &Round<'_>) -> Result<NetworkReport, HelperError> {
-        let started = *self.started.get_or_insert_with(Instant::now);
         self.monitor.update(&round.wanted.tunnels);
         loop {
-            let probes = self.monitor.start_round(&round.wanted.tunnels, started.elapsed());
+            let now = self.elapsed();
+            let probes = self.monitor.start_round(&round.wanted.tunnels, now);
             let plan = self.allowed_part(&round.wanted.plan);
             let report = round.send(plan, NetworkAction::Check(probes)).await?;
-            self.monitor.end_round(&report.probes, started.elapsed());
+            let now = self.elapsed();
+            self.monitor.end_round(&report.probes, now);
             if !self.hold_refusals(&report, round) {
                 return Ok(report);
             }
         }
+    }
+
+    /// Returns the time on the monitors' clock.
+    pub(super) fn elapsed(&mut self) -> Duration {
+        self.started.get_or_insert_with(Instant::now).elapsed()
     }
 
     /// Withholds the elements that the report refuses from later plans. Returns whether any is new.

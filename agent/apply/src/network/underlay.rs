@@ -8,10 +8,12 @@ use nix::ifaddrs::getifaddrs;
 use peerage_base::route::route_to;
 use peerage_host::links::list_devices;
 use peerage_network::{
-    Checkpoint, Cluster, Host, LinkName, Underlay, read_claims, storage_servers,
+    Checkpoint, Cluster, Encryption, Host, LinkName, PortForward, Underlay, read_claims,
+    storage_servers,
 };
 use peerage_node::membership::Membership;
 use peerage_settings::effective_fields;
+use peerage_types::features::Feature;
 
 use crate::queue::query_replica;
 
@@ -29,6 +31,10 @@ impl Underlay for HostUnderlay {
 
     fn device_mtu(&self, name: &LinkName) -> Option<u32> {
         Some(list_devices().ok()?.into_iter().find(|device| device.name == name.as_str())?.mtu)
+    }
+
+    fn can_encrypt(&self) -> bool {
+        self.0.members_without(Feature::Firewall).is_empty()
     }
 }
 
@@ -59,10 +65,15 @@ pub(super) async fn observe_cluster(
     checkpoint: &Checkpoint,
 ) -> Option<Cluster> {
     let roster = membership.roster();
-    let (claims, storages) = query_replica(membership, move |replica| {
+    let (claims, storages, encryption, forwards) = query_replica(membership, move |replica| {
         let storages = replica.documents("storage/");
         let storages = storages.map(|(path, document)| effective_fields(path, document, &roster));
-        (read_claims(replica), Vec::from_iter(storages))
+        (
+            read_claims(replica),
+            Vec::from_iter(storages),
+            Encryption::read(replica),
+            PortForward::all(replica),
+        )
     })
     .await?;
     let names = membership.mesh.names();
@@ -72,6 +83,8 @@ pub(super) async fn observe_cluster(
         hosts(membership).into_iter().partition(|host| host.id == me.id);
     Some(Cluster {
         claims,
+        encryption,
+        forwards,
         storage_servers: storage_servers(&storages, |address| {
             names.resolve_cached(std::slice::from_ref(address))
         }),

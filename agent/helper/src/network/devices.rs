@@ -7,7 +7,7 @@ use peerage_network::{HOST_GROUP, Link, LinkKind, Plan, VLAN_TAG_BYTES, VNET_GRO
 use super::error::NetworkError;
 use super::observe::{self, Device, Host};
 use super::pass::{NO_DOCUMENT, Pass};
-use super::{addresses, guest_ports, ports, sysctls, tunnels};
+use super::{addresses, guest_ports, ports, sysctls, tunnels, wireguard};
 use crate::program::change_with;
 
 /// Deletes peerage's devices that the plan lacks, or that cannot be changed to match it.
@@ -45,6 +45,7 @@ pub(super) fn delete_stale(plan: &Plan, pass: &mut Pass<'_>) -> Result<(), Netwo
 fn can_keep(device: &Device, link: &Link, host: &Host) -> bool {
     match link.kind {
         LinkKind::Bridge { .. } => device.kind() == "bridge",
+        LinkKind::WireGuard { .. } => true,
         _ => device.ifalias == alias(link, host),
     }
 }
@@ -69,14 +70,16 @@ fn type_arguments(link: &Link, host: &Host) -> String {
         LinkKind::Vlan { parent, id, protocol, .. } => {
             format!("link {parent} type vlan protocol {protocol} id {id}")
         }
-        LinkKind::Vxlan { vni, port, is_ipv6, .. } => {
+        LinkKind::Vxlan { vni, port, is_ipv6, via, .. } => {
             let local = match tunnels::local_address(link, host) {
                 Some(address) => format!(" local {address}"),
                 None if *is_ipv6 => " local ::".to_owned(),
                 None => String::new(),
             };
-            format!("type vxlan id {vni} dstport {port}{local}")
+            let via = via.as_ref().map(|device| format!(" dev {device}")).unwrap_or_default();
+            format!("type vxlan id {vni} dstport {port}{local}{via}")
         }
+        LinkKind::WireGuard { .. } => "type wireguard".to_owned(),
         LinkKind::Macvlan { parent } => format!("link {parent} type macvlan mode private"),
         _ => "type bridge".to_owned(),
     }
@@ -87,6 +90,10 @@ pub(super) fn reconcile(link: &Link, pass: &mut Pass<'_>) -> Result<(), NetworkE
     let Link { name, document, .. } = link;
     match pass.host.get(name) {
         Ok(device) if device.is_owned() => {}
+        _ if matches!(link.kind, LinkKind::WireGuard { .. }) => {
+            wireguard::check_available()?;
+            wireguard::create(link, pass)?;
+        }
         Ok(_) => {
             return Err(NetworkError::Conflict(format!(
                 "this node has a device {name} that peerage did not create: choose another name, \
@@ -129,6 +136,7 @@ pub(super) fn reconcile(link: &Link, pass: &mut Pass<'_>) -> Result<(), NetworkE
     match &link.kind {
         LinkKind::Vxlan { peers, .. } => tunnels::reconcile_peers(link, peers, pass)?,
         LinkKind::Macvlan { .. } => keep_gateway_local(link, pass)?,
+        LinkKind::WireGuard { .. } => wireguard::configure(link, pass)?,
         _ => {}
     }
     addresses::add_missing(link, pass);
@@ -166,6 +174,12 @@ fn create(link: &Link, pass: &mut Pass<'_>) -> Result<(), NetworkError> {
         }
         LinkKind::Macvlan { parent } if !pass.would_create(parent) => {
             pass.host.owned(parent).ok_or(NetworkError::VnetNotApplied)?;
+        }
+        LinkKind::Vxlan { via: Some(via), .. }
+            if !pass.would_create(via) && pass.host.owned(via).is_none() =>
+        {
+            wireguard::check_available()?;
+            return Err(NetworkError::Disappeared { name: via.clone() });
         }
         _ => {}
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
-use std::{env, fs, io, thread};
+use std::{fs, io, thread};
 
 use peerage_network::{Leases, Link, Plan, dnsmasq_options, parse_leases};
 use rustix::process::{Pid, Signal, kill_process};
@@ -12,7 +12,7 @@ use tracing::info;
 use super::error::NetworkError;
 use super::pass::{NO_DOCUMENT, Pass};
 use crate::files::error_at;
-use crate::program::{ProgramError, require_installed, run_with};
+use crate::program::{ProgramError, require_installed, run_daemon};
 
 /// The extension of a server's configuration file.
 const CONFIG: &str = "conf";
@@ -95,11 +95,8 @@ fn start(
 
     stop(config);
     fs::write(config, text).map_err(|error| error_at(config, error))?;
-    // In a systemd unit, the daemon needs a scope of its own to outlive this process.
-    let description = format!("--description=peerage DHCP server for {}", link.name);
-    let scope = ["systemd-run", "--scope", "--collect", "--quiet", &description];
-    let scope = if env::var_os("INVOCATION_ID").is_some() { &scope[..] } else { &[] };
-    let started = run_with(&[scope, &["dnsmasq", &config_argument(config)]].concat(), "", &[]);
+    let description = format!("peerage DHCP server for {}", link.name);
+    let started = run_daemon(&description, &["dnsmasq", &config_argument(config)]);
     started.map_err(explain_port_conflict)?;
     info!("started the DHCP server of {}", link.name);
     Ok(())

@@ -15,6 +15,8 @@ pub(crate) enum NetworkError {
     Disappeared { name: LinkName },
     #[error("its vnet is not applied")]
     VnetNotApplied,
+    #[error("this host cannot encrypt its tunnels: {0}, or set encrypted=false in the zone")]
+    NoWireGuard(&'static str),
     /// The host's own configuration, or another program, is in the way.
     #[error("{0}")]
     Conflict(String),

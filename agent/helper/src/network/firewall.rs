@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use peerage_network::{LinkKind, NftTable, Plan, forward_rules, nft_tables};
+use peerage_network::{
+    LinkKind, NftTable, Plan, RETURN_TABLE, Transport, forward_rules, nft_tables,
+};
 use sha2::{Digest, Sha256};
 use tracing::info;
 
@@ -19,9 +21,13 @@ pub(super) fn reconcile(plan: &Plan, pass: &mut Pass<'_>) {
     if has_loaded_nat {
         forget_untranslated_flows(plan);
     }
+    let mut has_loaded = false;
     for table in &others {
         // `load_table` reports its own failure.
-        let _ = load_table(table, pass);
+        has_loaded |= load_table(table, pass) == Ok(true);
+    }
+    if has_loaded {
+        forget_redirected_flows(plan, &pass.saved);
     }
     for (program, is_ipv6) in [("iptables", false), ("ip6tables", true)] {
         if let Ok(listing) = run(&format!("{program} --wait --list-rules")) {
@@ -57,7 +63,9 @@ pub(super) fn load_table(table: &NftTable<'_>, pass: &mut Pass<'_>) -> Result<bo
 
 /// Returns the digest of a table's script and of what the kernel has now.
 fn observe_table(table: &NftTable<'_>) -> String {
-    let listing = run(&format!("nft list table {}", table.name)).unwrap_or_default();
+    let without_elements = if table.name == RETURN_TABLE { "--terse" } else { "" };
+    let listing =
+        run(&format!("nft {without_elements} list table {}", table.name)).unwrap_or_default();
     digest(&table.script, &listing)
 }
 
@@ -75,7 +83,7 @@ fn needs_all(documents: &[&str], change: &str, pass: &mut Pass<'_>) -> bool {
 }
 
 /// Hashes a script together with the kernel's listing, whose syntax varies between versions.
-fn digest(script: &str, listing: &str) -> String {
+pub(super) fn digest(script: &str, listing: &str) -> String {
     let digest = Sha256::new().chain_update(script).chain_update(listing).finalize();
     data_encoding::HEXLOWER.encode(&digest)
 }
@@ -94,6 +102,20 @@ fn forget_untranslated_flows(plan: &Plan) {
         for guest in BTreeSet::from_iter(flows.lines().filter_map(untranslated_source)) {
             // It fails if the flows have ended meanwhile.
             let _ = change(&format!("conntrack --delete --orig-src {guest} --reply-dst {guest}"));
+        }
+    }
+}
+
+/// Deletes the tracked UDP flows to each port whose forward is new, has changed or is gone. They would
+/// keep their old destination for as long as the client keeps sending.
+fn forget_redirected_flows(plan: &Plan, saved: &Plan) {
+    for forward in plan.forwards.iter().chain(&saved.forwards) {
+        let has_changed = plan.forwards.contains(forward) != saved.forwards.contains(forward);
+        if let Some(port) =
+            forward.port.filter(|_| has_changed && forward.protocol == Transport::Udp)
+        {
+            // It fails without such flows, and without conntrack.
+            let _ = change(&format!("conntrack --delete --proto udp --orig-port-dst {port}"));
         }
     }
 }

@@ -22,6 +22,7 @@ mod safety;
 mod state;
 mod sysctls;
 mod tunnels;
+pub(crate) mod wireguard;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -29,7 +30,7 @@ use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use peerage_network::{NetworkAction, NetworkReport, NetworkRequest, Plan};
+use peerage_network::{LinkKind, NetworkAction, NetworkReport, NetworkRequest, Plan};
 use tracing::info;
 
 pub(crate) use self::error::NetworkError;
@@ -121,6 +122,12 @@ fn run_pass<'d>(
     addresses::delete_stale(&plan, &mut pass);
     for link in &plan.links {
         let outcome = devices::reconcile(link, &mut pass);
+        // A zone that has yet to switch to encryption works without WireGuard.
+        if let (Err(why), LinkKind::WireGuard { is_required: false, .. }) = (&outcome, &link.kind) {
+            pass.warn(&link.document, why.to_string());
+            pass.report.drift.remove(&link.document);
+            continue;
+        }
         pass.report_all(link.subnet_documents().chain([&link.document]), &outcome);
     }
     pass.observe_again()?;
@@ -129,6 +136,7 @@ fn run_pass<'d>(
     let plan = pass.host.part_in_effect(&plan);
     addresses::reconcile_routes(&plan, &mut pass);
     guest_ports::reattach(&mut pass)?;
+    wireguard::warn_of_fragments(&plan, &mut pass);
     firewall::reconcile(&plan, &mut pass);
     forwarding::reconcile(&plan, &mut pass);
     dhcp::reconcile(&plan, &mut pass)?;

@@ -178,6 +178,11 @@ impl Device {
         &self.linkinfo["info_data"][name]
     }
 
+    /// Returns a flag that it has as the port of a bridge.
+    pub(super) fn port_flag(&self, name: &str) -> Option<bool> {
+        self.linkinfo["info_slave_data"][name].as_bool()
+    }
+
     pub(super) fn filters_vlans(&self) -> bool {
         self.parameter("vlan_filtering") == 1
     }

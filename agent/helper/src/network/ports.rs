@@ -72,8 +72,19 @@ pub(super) fn enslave(
     {
         pass.set(document, port, &format!("mtu {mtu}"))?;
     }
+    // Two tunnels on one bridge would form a loop until they are isolated from each other.
+    let waits_for_isolation = !is_attached && master.standby_port.is_some();
+    if waits_for_isolation {
+        pass.set(document, port, "down")?;
+    }
     if !is_attached {
         attach(port, &device, master, pass)?;
+    }
+    if master.is_of_vnet && device.kind() == "vxlan" {
+        set_tunnel_role(port, master, pass)?;
+    }
+    if waits_for_isolation {
+        pass.set(document, port, "up")?;
     }
 
     let is_attached_now = is_attached || pass.mode == Mode::Change;
@@ -89,6 +100,27 @@ pub(super) fn enslave(
         pass.set(document, port, "up")?;
     }
     Ok(())
+}
+
+/// Makes a bridge only receive from its standby tunnel, and pass nothing between its two tunnels.
+fn set_tunnel_role(
+    port: &LinkName,
+    bridge: &Link,
+    pass: &mut Pass<'_>,
+) -> Result<(), NetworkError> {
+    let device = pass.host.get(port)?;
+    let is_isolated = bridge.standby_port.is_some();
+    let is_active = bridge.standby_port.as_ref() != Some(port);
+    let wanted = [("isolated", is_isolated), ("learning", is_active), ("flood", is_active)];
+    if wanted
+        .iter()
+        .all(|(flag, is_on)| device.port_flag(flag).is_none_or(|actual| actual == *is_on))
+    {
+        return Ok(());
+    }
+    let flags = wanted.map(|(flag, is_on)| format!("{flag} {}", if is_on { "on" } else { "off" }));
+    let flush = if is_active { "" } else { " fdb_flush" };
+    pass.set(&bridge.document, port, &format!("type bridge_slave {}{flush}", flags.join(" ")))
 }
 
 fn attach(

@@ -7,12 +7,12 @@
 //! so it leaves no neighbour entry. The answer is small: the peer's own probes test that direction.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
 use peerage_base::route::route_to;
-use peerage_network::{LinkKind, Plan, Probe, ProbeOutcome, vxlan_overhead};
+use peerage_network::{Link, LinkKind, Plan, Probe, ProbeOutcome, vxlan_overhead};
 use rustix::net::sockopt::{self, Ipv4PathMtuDiscovery, Timeout};
 use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType, eth, recv, socket_with};
 
@@ -54,6 +54,8 @@ struct Sender<'p> {
     /// The MAC address of the tunnel, to which the answer is addressed.
     mac: [u8; 6],
     source: IpAddr,
+    /// The index of the device whose link-local addresses it uses, or 0.
+    scope: u32,
     /// The attempt during which the answer arrived.
     answered_in: Option<usize>,
 }
@@ -81,7 +83,7 @@ fn prepare<'p>(
 ) -> Result<Sender<'p>, ProbeOutcome> {
     let found = plan.links.iter().zip(sources).find(|(link, _)| link.name == probe.device);
     let (link, source) = found.ok_or(ProbeOutcome::Skipped)?;
-    let LinkKind::Vxlan { vni, port, is_ipv6, .. } = link.kind else {
+    let LinkKind::Vxlan { vni, port, is_ipv6, ref via, .. } = link.kind else {
         return Err(ProbeOutcome::Skipped);
     };
     let device = pass.host.owned(&link.name).ok_or(ProbeOutcome::Skipped)?;
@@ -92,17 +94,26 @@ fn prepare<'p>(
         device.address.split(':').filter_map(|octet| u8::from_str_radix(octet, 16).ok()),
     );
     let mac = mac.try_into().map_err(|_| ProbeOutcome::Skipped)?;
+    let mtu = device.mtu;
+    let any = if is_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+    let source = source.unwrap_or(any);
+    let sender = Sender { probe, vni, port, mtu, mac, source, scope: 0, answered_in: None };
+    if let Some(via) = via {
+        let is_settled =
+            |link: &Link| link.name == *via && !pass.report.drift.contains_key(&link.document);
+        let device = pass.host.owned(via).filter(|_| plan.links.iter().any(is_settled));
+        return Ok(Sender { scope: device.ok_or(ProbeOutcome::Skipped)?.ifindex, ..sender });
+    }
+
     let route = route_to(probe.address).ok_or(ProbeOutcome::NoRoute)?;
     let is_own_address = pass.host.holder_of(probe.address).is_some();
     if is_own_address {
         return Err(ProbeOutcome::NoRoute);
     }
-    let mtu = device.mtu;
     if route.mtu < mtu + vxlan_overhead(is_ipv6) {
         return Err(ProbeOutcome::TooLarge { mtu, route_mtu: Some(route.mtu) });
     }
-    let any = if is_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
-    Ok(Sender { probe, vni, port, mtu, mac, source: source.unwrap_or(any), answered_in: None })
+    Ok(sender)
 }
 
 fn exchange(senders: &mut [&mut Sender<'_>]) -> io::Result<()> {
@@ -171,8 +182,15 @@ impl Sender<'_> {
         }
     }
 
+    fn socket_address(&self, address: IpAddr, port: u16) -> SocketAddr {
+        match address {
+            IpAddr::V6(address) => SocketAddrV6::new(address, port, 0, self.scope).into(),
+            address => SocketAddr::new(address, port),
+        }
+    }
+
     fn send(&self, attempt: usize) -> io::Result<()> {
-        let socket = UdpSocket::bind((self.source, 0))?;
+        let socket = UdpSocket::bind(self.socket_address(self.source, 0))?;
         if self.source.is_ipv4() {
             // Like the kernel's tunnel, this lets routers fragment.
             sockopt::set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::DONT)?;
@@ -186,7 +204,8 @@ impl Sender<'_> {
             let mut arp =
                 [&ARP_HEADER[..], &[ARP_REQUEST], &self.mac, &[0; 10], &target.octets()].concat();
             arp.resize(size.max(ARP_BYTES), 0);
-            socket.send_to(&[vxlan, ethernet, arp].concat(), (self.probe.address, self.port))?;
+            let peer = self.socket_address(self.probe.address, self.port);
+            socket.send_to(&[vxlan, ethernet, arp].concat(), peer)?;
         }
         Ok(())
     }

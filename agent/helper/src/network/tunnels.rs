@@ -23,7 +23,10 @@ fn remote_peers(peers: &[IpAddr], host: &Host) -> BTreeSet<IpAddr> {
 /// Returns the address to send from. A device has only one, so it is `None` while the routes choose
 /// addresses that the peers expect, which may differ from peer to peer.
 pub(super) fn local_address(link: &Link, host: &Host) -> Option<IpAddr> {
-    let LinkKind::Vxlan { peers, sources, .. } = &link.kind else { return None };
+    let LinkKind::Vxlan { peers, sources, via, .. } = &link.kind else { return None };
+    if via.is_some() {
+        return sources.first().copied();
+    }
     let mut expected = Vec::from_iter(sources.iter().copied());
     expected.retain(|source| host.holder_of(*source).is_some());
     let first = *expected.first()?;
@@ -91,7 +94,7 @@ pub(super) fn explain_conflict(
     host: &Host,
     error: &ProgramError,
 ) -> Option<NetworkError> {
-    let LinkKind::Vxlan { vni, port, .. } = &link.kind else { return None };
+    let LinkKind::Vxlan { vni, port, via: None, .. } = &link.kind else { return None };
     let mut others = host
         .foreign()
         .filter(|device| device.kind() == "vxlan" && device.parameter("port") == *port);

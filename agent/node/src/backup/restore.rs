@@ -102,6 +102,10 @@ impl Backup {
             edits.push(job.edit(id));
         }
         edits.extend(succession::restore_edits(&self.replica));
+        edits.extend(peerage_firewall::restore_edits(&self.replica));
+        edits.extend(
+            peerage_network::PortForward::all(&self.replica).iter().map(|forward| forward.edit()),
+        );
         let job_notes = jobs.iter().filter(|(_, job)| job.enabled).map(|(id, _)| {
             format!("the backup job {id} is disabled; `peerage guest backup-job set {id} --enable` enables it")
         });

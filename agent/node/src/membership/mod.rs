@@ -120,6 +120,13 @@ impl Membership {
         features.is_some_and(|features| !features.has(feature))
     }
 
+    /// Returns the names of the other members that are known to lack a feature.
+    pub fn members_without(&self, feature: Feature) -> Vec<String> {
+        let roster = self.roster();
+        let lacking = roster.others(self.me).filter(|node| self.lacks_feature(node, feature));
+        lacking.map(|node| roster.name_of(&node)).collect()
+    }
+
     /// Returns the form in which the pins of backup storages are saved. A member whose features are
     /// unknown may be of version 0.4.
     pub fn pin_form(&self) -> PinForm {

@@ -12,7 +12,7 @@ use peerage_certs_proto::Catalog;
 use peerage_cluster::roster::Roster;
 use peerage_cluster::secrets::{Epochs, is_epoch};
 use peerage_crdt::{Path, Replica};
-use peerage_inventory::{Labels, PveHosts};
+use peerage_inventory::{Labels, PveHosts, vm_index};
 
 /// All views, as of one commit. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -27,6 +27,31 @@ pub struct Views {
     pub certs: Arc<Catalog>,
     /// Tags, and the nodes in maintenance.
     pub labels: Arc<Labels>,
+    /// Which groups of system records have changed.
+    pub revisions: Revisions,
+}
+
+/// Counts the commits to system records that have no view, for the tasks that read those themselves.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Revisions {
+    /// The keys, marks and forwards of the networks.
+    pub network: u64,
+    /// All that the firewall's policy is built from, besides the other views.
+    pub firewall: u64,
+}
+
+impl Revisions {
+    fn after<'p>(self, mut changed: impl Iterator<Item = &'p Path> + Clone) -> Self {
+        let network =
+            changed.clone().any(|path| path.begins_with(peerage_network::PLANNED_RECORDS));
+        let inputs = [peerage_firewall::RECORDS, peerage_network::SECTION, vm_index::NODES];
+        let firewall =
+            network || changed.any(|path| inputs.iter().any(|prefix| path.begins_with(prefix)));
+        Self {
+            network: self.network + u64::from(network),
+            firewall: self.firewall + u64::from(firewall),
+        }
+    }
 }
 
 impl Views {
@@ -38,6 +63,7 @@ impl Views {
             epochs: Arc::new(Epochs::of(replica)),
             certs: Arc::new(Catalog::of(replica)),
             labels: Arc::new(Labels::of(replica)),
+            revisions: Revisions::default(),
         }
     }
 
@@ -60,6 +86,7 @@ impl Views {
             certs: update_view(&self.certs, Catalog::is_catalog_path, changed.clone(), |paths| {
                 self.certs.with_changes(replica, paths.iter().copied())
             }),
+            revisions: self.revisions.after(changed.clone()),
             labels: update_view(&self.labels, Labels::reads, changed, |paths| {
                 self.labels.after(replica, paths.iter().copied())
             }),
@@ -73,6 +100,7 @@ impl Views {
             && Arc::ptr_eq(&self.epochs, &before.epochs)
             && Arc::ptr_eq(&self.certs, &before.certs)
             && Arc::ptr_eq(&self.labels, &before.labels)
+            && self.revisions == before.revisions
     }
 }
 
@@ -84,6 +112,7 @@ fn roster_reads(path: &Path) -> bool {
         && !Catalog::is_catalog_path(path)
         && !Labels::reads(path)
         && !PveHosts::reads(path)
+        && !path.begins_with(peerage_firewall::RECORDS)
 }
 
 fn access_reads(path: &Path) -> bool {

@@ -188,6 +188,7 @@ pub(super) const LABELS: &Labels = &[
             ("dhcp-range", "DHCP ranges", "DHCP 範圍"),
             ("dhcp-range.end", "End address", "結束位址"),
             ("dhcp-range.start", "Start address", "起始位址"),
+            ("encrypted", "Encrypted", "加密"),
             ("family", "Address family", "位址族"),
             ("gateway", "Gateway", "閘道"),
             ("gateway6", "Gateway (IPv6)", "閘道（IPv6）"),

@@ -120,7 +120,15 @@ const VXLAN: &[Rule] = &[
         "The tunnel peers; the nodes of the zone if unset",
         "通道另一端；未設定時為所有節點",
     ),
-    Rule::new("vxlan-port", PORT, "The UDP port", "UDP 連接埠").with_default("4789"),
+    Rule::new("vxlan-port", PORT, "The UDP port without encryption", "未加密時的 UDP 連接埠")
+        .with_default("4789"),
+    Rule::new(
+        "encrypted",
+        Kind::Switch,
+        "Encrypt the tunnels with WireGuard, provided that all peers are members",
+        "所有對端皆為成員時，以 WireGuard 加密通道",
+    )
+    .with_default("true"),
     Rule::new(
         "family",
         Kind::Choice(&["ipv4", "ipv6"]),

@@ -34,7 +34,13 @@ mod long {
         site.for_each_parallel(|host| drop(host.shell("peerage helper allow network --yes")));
         site[0].shell("peerage settings set network/overlay type=vxlan");
         site[0].shell("peerage settings set network/lan type=vnet zone=overlay tag=7");
-        let status = || site[0].shell("peerage settings status network/lan 2>&1");
+        // These hosts have no WireGuard.
+        let status = || site[0].shell("peerage settings status network/lan 2>&1; true");
+        until("it says so", LATER, status, |status| {
+            status.contains("install the package wireguard-tools")
+        });
+        assert!(!site[0].shell("ip link").contains("pvx7"));
+        site[0].shell("peerage settings set network/overlay encrypted=false");
         until("it is applied", LATER, status, |status| status.contains("applied on 2 of 2 nodes"));
 
         site[1].shell("ip link delete dev lan");

@@ -76,7 +76,7 @@ fn zones_are_routed_only_if_one_names_the_other() {
 #[test]
 fn tunnel_accepts_only_its_peers() {
     let Some(site) = Site::ipv4(2, 1) else { return };
-    site.add_overlay();
+    site.add_plain_overlay();
     site.wait_until_active("lan");
     let guest = site.attach_guest(0, "lan", "10.5.0.9/24");
     let outsider = site.lab.host(1);

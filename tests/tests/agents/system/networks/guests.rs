@@ -26,7 +26,7 @@ fn removal_names_the_guests_before_and_after() {
 #[test]
 fn interfaces_of_another_node_are_listed() {
     let Some(site) = Site::ipv4(2, 2) else { return };
-    site.add_overlay();
+    site.add_plain_overlay();
     site.wait_until_active("lan");
     let _guest = site.attach_guest(1, "lan", "10.5.0.9/24");
     site.shell(1, "ip link add name spare type veth peer name spare2; ip link set dev spare up");

@@ -10,7 +10,7 @@ mod long {
     #[test]
     fn legacy_vnet_is_adopted_and_given_back_under_its_guests() {
         let Some(site) = Site::ipv4(3, 2) else { return };
-        site.add_overlay();
+        site.add_plain_overlay();
         site.set("lan", json!({"legacy": true}));
         site.add_subnet("lan4", "lan", 5, json!({"snat": true}));
         site.wait_until_active("lan4");

@@ -2,6 +2,7 @@
 
 mod boundaries;
 mod connectivity;
+mod encryption;
 mod gateways;
 mod guests;
 mod legacy;

@@ -55,12 +55,12 @@ fn tunnel_and_its_gateway_are_restored() {
     site.add_subnet("lan4", "lan", 5, json!({}));
     let guests = [0, 1].map(|host| site.attach_guest(host, "lan", &format!("10.5.0.1{host}/24")));
     let state = "ip -oneline link show dev pgw100 | grep -o 'ether [^ ]*'; ip route show dev lan; \
-                 bridge fdb show dev pvx100 | grep ^00:00; ip link show dev pvx100 | grep -o 'mtu.*UNKNOWN'; \
+                 bridge fdb show dev pwx100 | grep ^00:00; ip link show dev pwx100 | grep -o 'mtu.*UNKNOWN'; \
                  cat /proc/sys/net/ipv6/conf/lan/accept_ra";
     site.wait_until_active("lan4");
     let before = site.shell(0, state);
     // moby/moby#52661 and flannel-io/flannel#1155, among others.
-    site.shell(0, "bridge fdb delete 00:00:00:00:00:00 dev pvx100 && ip link set dev pvx100 nomaster mtu 1300 && \
+    site.shell(0, "bridge fdb delete 00:00:00:00:00:00 dev pwx100 && ip link set dev pwx100 nomaster mtu 1300 && \
         ip link set dev pgw100 address 02:00:00:00:00:01 && ip route flush dev lan && \
         echo 1 > /proc/sys/net/ipv6/conf/lan/accept_ra");
     site.wait_for_output(0, state, &before);

@@ -98,6 +98,12 @@ impl Site {
         self.set("lan", json!({"type": "vnet", "zone": "overlay", "tag": 100}));
     }
 
+    /// Like [`add_overlay`](Self::add_overlay), without encryption.
+    pub(super) fn add_plain_overlay(&self) {
+        self.set("overlay", json!({"type": "vxlan", "encrypted": false}));
+        self.set("lan", json!({"type": "vnet", "zone": "overlay", "tag": 100}));
+    }
+
     /// Defines the zone `local` and its vnet `lan`.
     pub(super) fn add_simple_zone(&self) {
         self.set("local", json!({"type": "simple", "dhcp": true}));
@@ -177,16 +183,15 @@ impl Site {
 }
 
 impl Drop for Site {
-    /// Stops dnsmasq, which outlives the helper.
+    /// Stops dnsmasq and wireguard-go, which outlive the helper.
     fn drop(&mut self) {
         self.helpers.clear();
         for (host, agent) in self.fleet.iter().enumerate() {
             let folder = agent.temp_file_path("network");
             let folder = folder.display();
-            let _ = self
-                .lab
-                .host(host)
-                .run_shell(&format!("flock {folder} true; kill $(cat {folder}/*.pid)"));
+            let _ = self.lab.host(host).run_shell(&format!(
+                "flock {folder} true; ip link delete group 4748; kill $(cat {folder}/*.pid)"
+            ));
         }
     }
 }

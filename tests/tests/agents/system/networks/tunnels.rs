@@ -1,4 +1,4 @@
-//! VXLAN tunnels: their addresses, their MTU, and the probes behind their status.
+//! Plain VXLAN tunnels: their addresses, their MTU, and the probes behind their status.
 
 use peerage_tests::netlab::{Families, Layout};
 use peerage_tests::wait::{LATER, until};
@@ -20,7 +20,7 @@ fn assert_carries(site: &Site, mtu: u32) {
 #[test]
 fn vxlan_connects_guests_and_follows_the_membership() {
     let Some(mut site) = Site::start(Layout::with_hosts(4), 3) else { return };
-    site.add_overlay();
+    site.add_plain_overlay();
     site.set(
         "lan4",
         json!({"type": "subnet", "vnet": "lan", "cidr": "10.5.0.0/24", "gateway": "10.5.0.254"}),
@@ -63,7 +63,7 @@ fn vxlan_runs_over_ipv6() {
     let Some(mut site) = Site::start(Layout::with_hosts(2).families(Families::V6), 2) else {
         return;
     };
-    site.add_overlay();
+    site.add_plain_overlay();
     let guests =
         [0, 1].map(|host| site.attach_guest(host, "lan", &format!("10.5.0.{}/24", host + 1)));
     // The gateway's address must not become an IPv4 link of the nodes.
@@ -91,7 +91,7 @@ fn address_that_all_hosts_have_is_no_endpoint() {
         lab.host(host).run_ip("address flush dev eth0\naddress add 10.0.2.15/24 dev eth0").unwrap();
     }
     let site = Site::in_lab(lab, 2);
-    site.add_overlay();
+    site.add_plain_overlay();
     assert_carries(&site, 1450);
 }
 
@@ -108,7 +108,7 @@ fn tunnel_between_sites_uses_the_vpn_and_its_mtu() {
         lab.set_interface_mtu(host, 1, 1420);
     }
     let site = Site::in_lab(lab, 2);
-    site.add_overlay();
+    site.add_plain_overlay();
     assert_carries(&site, 1370);
 }
 
@@ -118,7 +118,7 @@ fn tunnel_sends_from_the_link_of_its_node() {
     site.shell(1, "ip address add 10.77.0.42/16 dev eth0");
     site.shell(0, "nft 'table ip own { chain in { type filter hook input priority 0; udp dport 4789 ip saddr != 10.77.0.42 drop; }; }'");
     site.fleet[1].run_cli(&["links", "set", "10.77.0.42"]).assert_exit(0);
-    site.add_overlay();
+    site.add_plain_overlay();
     assert_carries(&site, 1450);
 }
 
@@ -129,7 +129,7 @@ fn tunnel_fails_over_to_another_network() {
     else {
         return;
     };
-    site.add_overlay();
+    site.add_plain_overlay();
     site.wait_until_active("lan");
     let guests = [0, 1].map(|host| site.attach_guest(host, "lan", &format!("10.5.0.1{host}/24")));
     wait_for_ping(&guests[0], "10.5.0.11");
@@ -158,7 +158,7 @@ fn guest_changes_neither_the_mtu_nor_the_mac_address_of_a_bridge() {
 fn other_overlay_on_the_host_is_named() {
     let Some(site) = Site::ipv4(1, 1) else { return };
     site.shell(0, "ip link add name flannel up type vxlan id 100 dstport 4789");
-    site.add_overlay();
+    site.add_plain_overlay();
     site.wait_for_reason(0, "lan", "flannel already uses the VXLAN tag 100");
     site.shell(0, "ip link delete flannel; ip link delete pvx100; ip link add name cilium up type vxlan external dstport 4789");
     site.wait_for_reason(0, "lan", "uses UDP port 4789");
@@ -169,7 +169,7 @@ fn other_overlay_on_the_host_is_named() {
 #[test]
 fn probes_do_not_reach_the_guests() {
     let Some(site) = Site::ipv4(2, 2) else { return };
-    site.add_overlay();
+    site.add_plain_overlay();
     let guest = site.attach_guest(1, "lan", "10.5.0.11/24");
     shell(
         &guest,
@@ -189,7 +189,7 @@ mod long {
     #[test]
     fn closed_port_and_narrow_path_are_reported_for_the_pair() {
         let Some(site) = Site::ipv4(3, 3) else { return };
-        site.add_overlay();
+        site.add_plain_overlay();
         site.wait_until_active("lan");
 
         site.shell(2, "nft 'table ip own { chain in { type filter hook input priority 0; udp dport 4789 ip saddr 10.77.0.1 drop; }; }'");
@@ -216,7 +216,7 @@ mod long {
         lab.set_interface_mtu(0, 0, 9000);
         lab.host(2).run_ip("address delete 10.77.0.3/16 dev eth0").unwrap();
         let mut site = Site::in_lab(lab, 2);
-        site.add_overlay();
+        site.add_plain_overlay();
         assert_carries(&site, 1450);
         let device = site.shell(0, "ip -oneline link show dev pvx100");
 

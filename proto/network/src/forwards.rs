@@ -1,0 +1,225 @@
+//! Publishes a guest's port on a node, by destination NAT.
+//!
+//! The guest's node keeps the guest's address in the forward's record. The guest sees the client's own
+//! address, wherever it runs, so its firewall can judge that. Since the gateway of a VXLAN vnet is on every
+//! node, a reply would leave by the guest's node, which has not translated the request. So that node
+//! remembers the MAC address from which a request came through the tunnel, and bridges the replies there.
+
+use std::net::Ipv4Addr;
+
+use peerage_crdt::{Edit, Path, Replica};
+use peerage_settings::system_record;
+use serde::{Deserialize, Serialize};
+
+use super::nft_syntax::{NftTable, name_set};
+use super::plan::{Forward, Link, LinkKind, Plan, Transport};
+use super::planner::Planner;
+
+/// The prefix of the records' paths. `NODE/PROTOCOL-PORT` follows.
+pub const FORWARD_RECORDS: &str = "@network-forward/";
+const FORWARD: &str = "forward";
+const TARGET: &str = "target";
+
+/// The table whose map has the ways back. Its elements come and go.
+pub const RETURN_TABLE: &str = "bridge peerage_returns";
+
+/// A port of a node that leads to a guest.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PortForward {
+    /// The ID of the node.
+    #[serde(skip)]
+    pub node: String,
+    /// The protocol.
+    pub protocol: Transport,
+    /// The node's port.
+    pub port: u16,
+    /// The UUID of the guest.
+    pub guest: String,
+    /// The guest's port.
+    pub guest_port: u16,
+    /// Where the guest is, if it has an address in a subnet of one of its vnets.
+    #[serde(skip)]
+    pub target: Option<ForwardTarget>,
+}
+
+/// Where the guest of a forward is. Its node writes this, in a field of its own.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForwardTarget {
+    /// The UUID of the guest.
+    pub guest: String,
+    /// The ID of its node.
+    pub node: String,
+    /// Its vnet.
+    pub vnet: String,
+    /// Its address there.
+    pub address: Ipv4Addr,
+}
+
+impl PortForward {
+    /// Returns all forwards.
+    pub fn all(replica: &Replica) -> Vec<Self> {
+        let forwards = replica.documents(FORWARD_RECORDS).filter_map(|(path, document)| {
+            let (node, _) = path.as_str()[FORWARD_RECORDS.len()..].split_once('/')?;
+            let forward: Self = system_record::read(document, FORWARD)?;
+            let target: Option<ForwardTarget> = system_record::read(document, TARGET);
+            let target = target.filter(|target| target.guest == forward.guest);
+            Some(Self { node: node.to_owned(), target, ..forward })
+        });
+        forwards.collect()
+    }
+
+    fn path(&self) -> Path {
+        let Self { node, protocol, port, .. } = self;
+        system_record::path(&format!("{FORWARD_RECORDS}{node}/{protocol}-{port}"))
+    }
+
+    /// Returns the edit that stores it, without its target.
+    pub fn edit(&self) -> (Path, Edit) {
+        system_record::set(self.path(), FORWARD, self)
+    }
+
+    /// Returns the edit that stores its target.
+    pub fn target_edit(&self, target: Option<&ForwardTarget>) -> (Path, Edit) {
+        system_record::set(self.path(), TARGET, &target)
+    }
+
+    /// Returns the edit that removes it.
+    pub fn removal(&self) -> (Path, Edit) {
+        system_record::remove(self.path())
+    }
+}
+
+impl Planner<'_> {
+    /// Adds this node's forwards, and the ways back of all others, once the gateways are planned.
+    pub(super) fn add_forwards(&mut self) {
+        let cluster = self.cluster;
+        for forward in &cluster.forwards {
+            let Some(target) = &forward.target else { continue };
+            let is_own = forward.node == cluster.me.id;
+            let links = &self.result.plan.links;
+            let of_vnet = links.iter().filter(|link| link.guest_bridge().as_str() == target.vnet);
+            let mut subnets =
+                of_vnet.flat_map(|link| link.subnets.iter().map(move |subnet| (link, subnet)));
+            let found = subnets.find(|(_, subnet)| subnet.gateway.contains(target.address.into()));
+            let has_uplink = links
+                .iter()
+                .any(|link| link.name.as_str() == target.vnet && !link.ports.is_empty());
+
+            let vnet = &target.vnet;
+            let outcome = match found {
+                None => Err(format!(
+                    "this node is not the gateway of the guest's subnet in {vnet}: use a node that is"
+                )),
+                Some(_) if target.node != cluster.me.id && !has_uplink => Err(format!(
+                    "the guest runs on another node, and {vnet} does not connect the nodes: add a forward \
+                     there, or use a vnet of a VXLAN zone"
+                )),
+                Some((link, _)) if link.is_anycast && !link.is_guest_only => {
+                    Err(format!("{vnet} is a legacy vnet: set legacy=false there"))
+                }
+                Some((link, subnet)) => {
+                    let planned = Forward {
+                        document: subnet.document.clone(),
+                        protocol: forward.protocol,
+                        port: is_own.then_some(forward.port),
+                        address: target.address,
+                        guest_port: forward.guest_port,
+                    };
+                    let document = planned.document.clone();
+                    if (is_own || link.is_anycast) && !self.result.plan.forwards.contains(&planned)
+                    {
+                        self.result.plan.forwards.push(planned);
+                    }
+                    Ok(document)
+                }
+            };
+            if is_own {
+                self.result.forwards.push((forward.clone(), outcome));
+            }
+        }
+    }
+}
+
+impl Forward {
+    /// Returns the match for its packets after the translation. `end` is `d`, or `s` for the replies.
+    fn at_guest(&self, end: char) -> String {
+        let Self { protocol, address, guest_port, .. } = self;
+        format!("ip {end}addr {address} {protocol} {end}port {guest_port}")
+    }
+}
+
+/// Returns each forward whose gateway is in effect, with the device that has the gateway.
+pub(super) fn with_gateways(plan: &Plan) -> impl Iterator<Item = (&Forward, &Link)> {
+    plan.forwards.iter().filter_map(|forward| {
+        let mut links = plan.links.iter();
+        Some((
+            forward,
+            links.find(|link| {
+                link.subnets.iter().any(|subnet| subnet.document == forward.document)
+            })?,
+        ))
+    })
+}
+
+/// Returns the table that translates the addresses.
+pub(super) fn translation_table(plan: &Plan) -> NftTable<'_> {
+    let subnets = Vec::from_iter(plan.links.iter().flat_map(|link| &link.subnets));
+    // The gateways' own ports, such as that of DNS, stay theirs.
+    let gateways = subnets.iter().map(|subnet| subnet.gateway.address()).filter(|ip| ip.is_ipv4());
+    let except = String::from_iter(gateways.map(|gateway| format!(" ip daddr != {gateway}")));
+
+    let mut documents = Vec::new();
+    let mut requests = String::new();
+    let mut hairpins = String::new();
+    for (forward, _) in with_gateways(plan) {
+        let Forward { document, protocol, port: Some(port), address, guest_port } = forward else {
+            continue;
+        };
+        documents.push(document.as_str());
+        requests += &format!(
+            "{protocol} dport {port} ip daddr != 127.0.0.0/8{except} fib daddr type local \
+             dnat ip to {address}:{guest_port}\n"
+        );
+        // A guest would answer its neighbour directly, past the translation.
+        for subnet in subnets.iter().filter(|subnet| subnet.document == *document) {
+            let (network, gateway) = (subnet.gateway.network(), subnet.gateway.address());
+            let target = forward.at_guest('d');
+            hairpins +=
+                &format!("ct status dnat ip saddr {network} {target} snat ip to {gateway}\n");
+        }
+    }
+    let body = format!(
+        "chain arriving {{\ntype nat hook prerouting priority -100;\n{requests}}}\n\
+         chain local {{\ntype nat hook output priority -100;\n{requests}}}\n\
+         chain hairpins {{\ntype nat hook postrouting priority 99;\n{hairpins}}}"
+    );
+    NftTable::new("inet peerage_forwards", documents, &body)
+}
+
+/// Returns the table that leads each reply back to the node that has routed its request.
+pub(super) fn return_table(plan: &Plan) -> NftTable<'_> {
+    let mut documents = Vec::new();
+    let mut rules = String::new();
+    for (forward, gateway) in with_gateways(plan) {
+        let LinkKind::Macvlan { parent } = &gateway.kind else { continue };
+        let Some(bridge) = plan.links.iter().find(|link| link.name == *parent) else { continue };
+        let (Some(shared_mac), Some(own_mac)) = (gateway.mac_text(), bridge.mac_text()) else {
+            continue;
+        };
+        documents.push(forward.document.as_str());
+        let tunnels = name_set(bridge.ports.iter());
+        let request = forward.at_guest('d');
+        let reply = forward.at_guest('s');
+        rules += &format!(
+            "iifname {tunnels} {request} update @ways {{ ip saddr . th sport . ip daddr . th dport : ether saddr }}\n\
+             ether daddr {shared_mac} {reply} ether daddr set ip daddr . th dport . ip saddr . th sport map @ways accept\n\
+             iifname {tunnels} ether daddr {own_mac} {reply} ether daddr set {shared_mac} accept\n"
+        );
+    }
+    let body = format!(
+        "map ways {{ type ipv4_addr . inet_service . ipv4_addr . inet_service : ether_addr; \
+         flags dynamic,timeout; timeout 1h; size 1048576; }}\n\
+         chain main {{\ntype filter hook prerouting priority -250;\n{rules}}}"
+    );
+    NftTable::new(RETURN_TABLE, documents, &body)
+}
