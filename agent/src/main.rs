@@ -85,6 +85,7 @@ fn run_subprocess() -> Option<ExitCode> {
         }
         peerage_helper::vms::OBSERVER => report(peerage_worker::observer_main()),
         peerage_worker::DISARM => report(peerage_worker::disarm_main()),
+        peerage_worker::FIREWALL_GUARD => report(peerage_worker::firewall_guard_main()),
         peerage_worker::GUARD => report(peerage_worker::guard_main()),
         peerage_helper::units::watchdog::CHOOSE => {
             report(peerage_helper::units::watchdog::choose_main())

@@ -234,6 +234,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     spawn(vms.clone().run_ballooning());
     spawn(vms.clone().run_backup_jobs());
     spawn(vms.clone().run_replication());
+    spawn(vms.clone().run_firewall());
     spawn(vms.clone().run_backup_checks());
     spawn(vms.clone().run_migrations(bulk_connections));
 

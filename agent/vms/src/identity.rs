@@ -19,6 +19,7 @@ use peerage_backups::replication;
 use peerage_crdt::{Actor, Edit, Path, Replica};
 use peerage_guest::vm::VmId;
 use peerage_inventory::{GuestKey, Health, vm_index};
+use peerage_network::PortForward;
 use peerage_node::membership::Membership;
 use peerage_node::replica::{Edits, TransactionError, Views, WriteFailure};
 use peerage_types::id::{NodeId, PoolId};
@@ -228,8 +229,8 @@ pub(super) async fn commit_edits(
     }
 }
 
-/// Returns the edits that delete the grants, pools, tags, backup records, replicas and drain entries of removed
-/// VMs.
+/// Returns the edits that delete the grants, pools, tags, backup records, replicas, firewall rules, port
+/// forwards and drain entries of removed VMs.
 fn removal_edits(
     replica: &Replica,
     views: &Views,
@@ -274,6 +275,10 @@ fn removal_edits(
             continue;
         }
         edits.extend(replication::removed_guest_edits(replica, &guest.key));
+        edits.extend(peerage_firewall::removed_guest_edits(replica, &guest.key));
+        let forwards =
+            PortForward::all(replica).into_iter().filter(|forward| forward.guest == guest.key);
+        edits.extend(forwards.map(|forward| forward.removal()));
         edits.extend(vm_index::obsolete_edits(replica, &guest.key, &[]));
         edits.extend(BackupRecord::update(replica, &guest.key, |record| {
             *record = BackupRecord::default()

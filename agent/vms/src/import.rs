@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use peerage_access_proto::{AuditStamp, Privilege, Subject, inherited_grants};
 use peerage_api::ApiError;
 use peerage_crdt::Actor;
+use peerage_firewall::Rule;
 use peerage_guest::vm::import::{ImportOrder, ImportRequest};
 use peerage_guest::vm::{VmContext, VmDetails, VmId, VmOutcome, VmRequest, VmResult};
 use peerage_inventory::imports::reservations::ImportReservation;
@@ -51,6 +52,8 @@ pub struct Inheritance {
     pub pool: Option<PoolId>,
     /// The pools whose deny rules apply to the original. They apply to a copy that joins no pool too.
     pub original_pools: BTreeSet<PoolId>,
+    /// The rules of its firewall.
+    pub firewall: Vec<Rule>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -85,7 +88,8 @@ impl Vms {
                 macs: plan.nets.iter().map(|nic| nic.mac.clone()).collect(),
                 tags: inheritance.tags.clone(),
             };
-            let work = run(VmRequest::Import(ImportRequest::Create(order.into())), context, job);
+            let work =
+                run(VmRequest::Import(ImportRequest::Create(order.into())), context, job.clone());
             async move {
                 let task = reservation.task.clone();
                 vms.reserve(reservation).await?;
@@ -93,6 +97,7 @@ impl Vms {
                 vms.release_reservations(Some(task)).await;
 
                 let vm = imported?;
+                vms.announce_to_firewall(&vm, &job).await;
                 let summary = format!("the VM {name} was imported", name = vm.name);
                 Ok(Completion::ok(summary, VmResult::from(vm)).stored())
             }
@@ -108,6 +113,7 @@ impl Vms {
     ) -> Result<VmDetails, ApiError> {
         self.inherit(id, inheritance.clone(), InheritedPart::DenyRules).await?;
         let vm = into_vm(work.await?)?;
+        self.inherit_rules(id, id, inheritance.firewall.clone()).await?;
         self.inherit(id, inheritance, InheritedPart::All).await.map_err(|error| {
             error.hint(
                 "the VM was imported: add its permissions and tags yourself, or remove it and \
@@ -135,7 +141,8 @@ impl Vms {
         };
         let guest = guest_key(id);
         let written = commit_edits(&membership, move |_, views| {
-            let Inheritance { tags, vmid, hosts, gets_grants, pool, original_pools } = &inheritance;
+            let Inheritance { tags, vmid, hosts, gets_grants, pool, original_pools, .. } =
+                &inheritance;
             let access = &views.access;
             let inherits_grants = part == InheritedPart::All && *gets_grants;
             let mut edits = Vec::new();

@@ -107,7 +107,10 @@ impl Vms {
             .map(|(id, cause)| self.0.guests.expect_change(guest_key(id), cause));
         // A VM joins its pool first, so that it does so even if it cannot start.
         let awaits_identity = restoration.as_ref().is_some_and(Restoration::precedes_start);
-        let starts_later = (pool.is_some() || awaits_identity) && request.take_start();
+        // The rules that select it by its pool or its tags must be in force by then too.
+        let awaits_rules = self.is_firewall_in_use().await;
+        let starts_later =
+            (pool.is_some() || awaits_identity || awaits_rules) && request.take_start();
         if let Some(restoration) = &restoration {
             self.reserve_uuid(restoration, job.id()).await?;
             self.begin_restoration(restoration, pool).await?;
@@ -140,6 +143,9 @@ impl Vms {
         } else if let Some(pool) = pool {
             self.join_pool(&vm.id, pool).await?;
         }
+        if let VmRequest::Clone(source, ..) = &request {
+            self.inherit_rules(&vm.id, source, Vec::new()).await?;
+        }
         if let Some(old_name) = old_name {
             self.follow_rename(old_name, vm.name.clone()).await;
         }
@@ -163,6 +169,7 @@ impl Vms {
             }
         } else {
             self.wait_until_listed_as(&vm.id, &vm).await;
+            self.announce_to_firewall(&vm, &job).await;
         }
 
         if starts_later {
@@ -175,6 +182,16 @@ impl Vms {
         }
         let summary = describe_success(&request, &vm);
         Ok(Completion::ok(summary, VmResult::from(vm)).stored())
+    }
+
+    /// Publishes the cards and the options of a new or changed guest.
+    pub(super) async fn announce_to_firewall(&self, vm: &VmDetails, job: &JobContext) {
+        if !vm.firewall.is_default() {
+            self.need_firewall();
+        }
+        if let Some(warning) = self.apply_firewall().await {
+            job.report(&warning_line(&warning));
+        }
     }
 
     /// Waits until the list of guests shows the VM `id` as `vm` describes it, or until a timeout.

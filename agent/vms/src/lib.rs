@@ -6,6 +6,7 @@
 mod backups;
 mod dns_servers;
 mod failover;
+mod firewall;
 mod health;
 mod identity;
 mod image_privacy;
@@ -34,6 +35,7 @@ use peerage_node::node::Node;
 
 pub use self::backups::files::BackupFileData;
 pub use self::dns_servers::DefaultDns;
+pub use self::firewall::FirewallFacts;
 pub use self::health::HealthStatus;
 pub use self::identity::{Provenance, Restoration, RestoredAs, SavedIdentity};
 pub use self::import::{ImportJob, Inheritance};
@@ -55,6 +57,7 @@ struct Shared {
     resources: Resources,
     failover: failover::FailoverState,
     file_readers: backups::files::FileReaders,
+    firewall: firewall::FirewallState,
     health: health::HealthState,
     query_limits: worker::QueryLimits,
     recovery: recovery::RecoveryState,
@@ -74,6 +77,7 @@ impl Vms {
             resources,
             failover: failover::FailoverState::default(),
             file_readers: backups::files::FileReaders::default(),
+            firewall: firewall::FirewallState::default(),
             health: health::HealthState::default(),
             query_limits: worker::QueryLimits::default(),
             recovery: recovery::RecoveryState::default(),

@@ -1,4 +1,4 @@
-//! The VM service's part in a restart, which applies pending changes.
+//! The VM service's part in a start, and in a restart, which applies pending changes.
 
 use async_trait::async_trait;
 use peerage_api::{ApiError, ErrorCause, ErrorCode};
@@ -30,6 +30,13 @@ impl PendingCheck for WeakVms {
             Err(error) if vms.0.health.is_managed(&id) => Err(error),
             // A host that does not allow VMs, or has no helper, manages none.
             Err(_) => Ok(false),
+        }
+    }
+
+    async fn prepare_start(&self, guest: &Guest) -> Result<(), ApiError> {
+        match (vm_id(guest), self.0.upgrade().map(Vms)) {
+            (Some(id), Some(vms)) => vms.prepare_firewall(&id).await,
+            _ => Ok(()),
         }
     }
 

@@ -26,6 +26,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::Vms;
+use super::firewall::SyncDepth;
 
 /// Timeouts for a read and for a dry run. They are shorter than those of the API's clients.
 const READ_TIMEOUT: Duration = Duration::from_secs(8);
@@ -217,6 +218,9 @@ impl Vms {
         context: VmContext,
     ) -> Result<(VmEvents, VmInput), ApiError> {
         let changes_host = !request.is_read_only() && !context.is_dry_run;
+        if changes_host && request.may_connect_guest() {
+            Box::pin(self.sync_firewall(SyncDepth::Changes)).await?;
+        }
         let started = self.0.guests.helper().start_vm_worker(request, context).await;
         match &started {
             Ok(_) if changes_host => self.enable_recovery_at_start().await,

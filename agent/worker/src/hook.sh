@@ -1,11 +1,11 @@
 #!/bin/sh
-# peerage writes this hook. It checks the disks of peerage's VMs at each start, and sets their VLANs.
+# peerage writes this hook. It checks the disks of peerage's VMs at each start, and sets their VLANs and firewalls.
 binary=@BINARY@ state=@STATE@
 
 xml=$(cat)
 case $2 in
 prepare | started) ;;
-release) [ -e "$state/failover.used" ] || exit 0 ;;
+release) [ -e "$state/failover.used" ] || [ -e /run/peerage-firewall/loaded.json ] || exit 0 ;;
 *) exit 0 ;;
 esac
 uuid=${xml#*<uuid>}
@@ -20,8 +20,9 @@ fi
 if [ -x "$binary" ]; then
     printf %s "$xml" | "$binary" @vm-hook "$state" "$uuid" "$2"
 elif [ "$2" != release ]; then
-    # Without peerage a VM still starts, unless it would end up in the wrong VLAN, or take
-    # a device that nothing has checked.
+    # Without peerage a VM still starts, unless it would end up in the wrong VLAN, lose its
+    # firewall, or take a device that nothing has checked.
+    ! grep -q '^ *"enabled": true' "$state/$uuid.json" || { echo "its firewall needs $binary" >&2 && exit 1; }
     case $xml in *"'ua-device-"*) echo "its host devices need $binary" >&2 && exit 1 ;; esac
     case $xml in *"'ua-net"?-vlan*) echo "its VLAN tags need $binary" >&2 && exit 1 ;; esac
 fi

@@ -12,6 +12,7 @@ mod container;
 mod error;
 mod export;
 mod failover;
+mod firewall;
 mod hook;
 mod host;
 mod hypervisor;
@@ -49,6 +50,7 @@ mod worker;
 #[cfg(feature = "fuzzing")]
 pub use container::tree::unpack_image;
 pub use failover::{GUARD, guard_main};
+pub use firewall::{FIREWALL_GUARD, firewall_guard_main};
 pub use hook::hook_main;
 pub use libvirt::REBOOT_WATCHER;
 pub use observer::observer_main;

@@ -32,7 +32,8 @@ use crate::storage::qemu_img::QemuImgTool;
 use crate::system::LocalSystem;
 use crate::worker::Worker;
 use crate::{
-    backup, failover, import, log, migration, ownership, passthrough, recovery, replica, takeover,
+    backup, failover, firewall, import, log, migration, ownership, passthrough, recovery, replica,
+    takeover,
 };
 
 /// How long a cancelled operation may take to undo its work. A recovery does the rest.
@@ -129,6 +130,9 @@ pub(crate) fn dispatch(
         }
         VmRequest::JudgeBoot(verdict) => {
             verdict::store(&worker.state, &verdict).map(VmOutcome::AwaitingVerdict)
+        }
+        VmRequest::Firewall(request) => {
+            firewall::serve(&worker.state, *request).map(VmOutcome::Firewall)
         }
         VmRequest::CheckDisks(location) => {
             observe::check_disks(worker, &location).map(VmOutcome::DiskFaults)

@@ -329,7 +329,7 @@ impl DrainedGuest {
 }
 
 /// Rules that reserve tags for administrators: `registered-tags` and `user-tag-access` in the
-/// `options` document, and the VMIDs that `import proxmox` has recorded.
+/// `options` document, the VMIDs that `import proxmox` has recorded, and the tags that firewall rules name.
 #[derive(Debug)]
 pub struct TagRules {
     registered: BTreeSet<String>,
@@ -360,6 +360,7 @@ impl TagRules {
         registered.extend(
             PveOrigin::all(replica).map(|origin| format!("{VMID_TAG_PREFIX}{}", origin.vmid)),
         );
+        registered.extend(peerage_firewall::Settings::read(replica).named_tags());
         Self { registered, allowed }
     }
 

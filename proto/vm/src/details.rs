@@ -36,6 +36,7 @@ impl VmSpec {
             onboot: self.onboot,
             startup: self.startup,
             failover: self.failover.clone(),
+            firewall: self.firewall,
             protection: self.protection,
             store_secrets: false,
             template: self.template,
@@ -44,6 +45,7 @@ impl VmSpec {
             warnings: Vec::new(),
             quirks: platform.settings.quirks.iter().map(|quirk| quirk.name()).collect(),
             differences: Vec::new(),
+            imported_rules: Vec::new(),
         }
     }
 }

@@ -37,8 +37,11 @@ pub const OWNERS_FORMAT: u32 = 7;
 /// The format that adds failover from a replica.
 pub const REPLICA_FAILOVER_FORMAT: u32 = 8;
 
+/// The format that adds the firewall. It keeps a filtered guest from a node that would leave it open.
+pub const FIREWALL_FORMAT: u32 = 9;
+
 /// The newest format that this version reads.
-pub const NEWEST_FORMAT: u32 = 8;
+pub const NEWEST_FORMAT: u32 = 9;
 
 /// A value that is stored with a format number.
 pub trait Stored {
@@ -48,6 +51,9 @@ pub trait Stored {
 
 impl Stored for VmSpec {
     fn lowest_format(&self) -> u32 {
+        if !self.firewall.is_default() {
+            return FIREWALL_FORMAT;
+        }
         if self.replica_failover().is_some() {
             return REPLICA_FAILOVER_FORMAT;
         }

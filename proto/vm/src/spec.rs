@@ -3,6 +3,7 @@
 //! The worker, a root process on the VM's host, stores the spec and renders libvirt's XML from it.
 //! An *adopted* VM was defined outside peerage, and its spec was derived from its XML.
 
+use peerage_firewall::Switches;
 use peerage_guest::vm::failover::{FailoverPolicy, ReplicaFailover};
 use peerage_guest::vm::hardware::FIRST_REVISION;
 use peerage_guest::vm::passthrough::{DeviceKind, DeviceName};
@@ -80,6 +81,9 @@ pub struct VmSpec {
     /// Where its lease is, if it fails over from a replica. See [`Self::replica_lease_dir`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease_dir: Option<StorageDir>,
+    /// Its firewall options.
+    #[serde(default, skip_serializing_if = "Switches::is_default")]
+    pub firewall: Switches,
     /// Whether it and its disks cannot be removed.
     pub protection: bool,
     /// Whether it is a template, whose disks never change.
@@ -590,6 +594,7 @@ impl VmSpec {
             startup: Startup::default(),
             failover: None,
             lease_dir: None,
+            firewall: Switches::default(),
             protection: false,
             template: false,
             cloud_init: None,

@@ -92,7 +92,7 @@ impl PlanHost for Host {
 
     fn bridge(&self, name: &str) -> Result<Bridge> {
         assert_eq!(name, BRIDGE);
-        Ok(Bridge { mtu: 1500, is_vlan_aware: true })
+        Ok(Bridge { mtu: 1500, is_vlan_aware: true, is_vnet: true })
     }
 
     fn libvirt_network(&self, name: &str) -> Result<Bridge> {

@@ -98,6 +98,9 @@ impl Power {
         if action != Action::Kill {
             check_not_migrating(guest)?;
         }
+        if action == Action::Start {
+            self.prepare_start(guest).await?;
+        }
         self.persist_operation(guest, request).await?;
         if matches!(action, Action::Stop | Action::Kill) {
             self.note_stop_request(request.guest.clone());

@@ -32,7 +32,7 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 
 const CANCEL_REMEDY: &str = "stop the VM instead, which ends the restart";
 
-/// Finds the pending changes of a guest. The service for VMs implements it.
+/// What a start or a restart needs to know of a managed guest. The service for VMs implements it.
 #[async_trait]
 pub trait PendingCheck: Send + Sync {
     /// Returns whether a guest has pending changes, or why that is unknown.
@@ -40,6 +40,9 @@ pub trait PendingCheck: Send + Sync {
 
     /// Fails if another operation, such as a backup, holds the VM's lock, which a start needs.
     async fn check_idle(&self, guest: &Guest) -> Result<(), ApiError>;
+
+    /// Fails unless the firewall of a guest that is about to start is in force.
+    async fn prepare_start(&self, guest: &Guest) -> Result<(), ApiError>;
 }
 
 /// A restart whose start is outstanding.
@@ -140,6 +143,13 @@ impl Power {
     pub fn set_pending_check(&self, check: Box<dyn PendingCheck>) {
         // There is only one service for VMs, so this is the first call.
         let _ = self.restarts.check.set(check);
+    }
+
+    pub(super) async fn prepare_start(&self, guest: &Guest) -> Result<(), ApiError> {
+        match self.restarts.check.get() {
+            Some(check) => check.prepare_start(guest).await,
+            None => Ok(()),
+        }
     }
 
     /// Returns whether a restart of this guest must shut it down, or why that is unknown.

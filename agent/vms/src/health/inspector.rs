@@ -82,6 +82,9 @@ impl Inspector {
                 Err(error) => self.error = Some(error.message),
             }
         }
+        if self.host.has_firewall {
+            vms.need_firewall();
+        }
         if self.error.is_none() {
             self.check_locations(vms).await;
         }

@@ -40,6 +40,11 @@ impl HealthState {
         self.status.borrow().warnings.contains_key(id)
     }
 
+    /// Returns whether the last inspection found any guest that peerage manages.
+    pub(crate) fn has_managed_guests(&self) -> bool {
+        !self.status.borrow().warnings.is_empty()
+    }
+
     /// Has the VMs inspected soon, without waiting for the result.
     pub(crate) fn request_check(&self) {
         self.requests.send_modify(|count| *count += 1);

@@ -28,7 +28,7 @@ use crate::worker::failed;
 pub struct Restoration {
     /// The UUID in the backup.
     pub original: VmId,
-    /// What the guest takes from the backup. A copy takes only the deny rules.
+    /// What the guest takes from the backup. A copy takes only the deny rules and the firewall.
     pub saved: SavedIdentity,
     /// What the guest becomes.
     pub result: RestoredAs,
@@ -59,8 +59,12 @@ impl Restoration {
 
     /// Returns whether the guest must not start before [`Vms::finish_restoration`].
     pub(crate) fn precedes_start(&self) -> bool {
-        let RestoredAs::Itself { stale_hosts, .. } = &self.result else { return false };
-        !(stale_hosts.is_empty() && self.saved.tags.is_empty() && self.saved.rules.is_empty())
+        let has_rules = !self.saved.firewall.is_empty();
+        let RestoredAs::Itself { stale_hosts, .. } = &self.result else { return has_rules };
+        has_rules
+            || !(stale_hosts.is_empty()
+                && self.saved.tags.is_empty()
+                && self.saved.rules.is_empty())
     }
 }
 
@@ -124,6 +128,7 @@ impl Vms {
         pool: Option<PoolId>,
     ) -> Result<(), ApiError> {
         let id = restoration.new_id().clone();
+        self.inherit_rules(&id, &restoration.original, restoration.saved.firewall.clone()).await?;
         self.restore_identity(restoration, pool).await?;
         if let Some(pool) = pool {
             self.join_pool(&id, pool).await?;

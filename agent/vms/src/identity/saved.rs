@@ -8,6 +8,7 @@ use peerage_access_proto::SavedRule;
 use peerage_api::ApiError;
 use peerage_backups::jobs::BackupRecord;
 use peerage_backups::lineage::{FormerCluster, FormerMember};
+use peerage_firewall::{Rule, Scope, untrusted_rules};
 use peerage_guest::vm::{SignedIdentity, VmBackup, VmId};
 use peerage_types::id::{NodeId, PoolId};
 use peerage_types::identity::Domain;
@@ -33,6 +34,9 @@ pub struct SavedIdentity {
     pub rules: Vec<SavedRule>,
     /// The IDs of its backup jobs.
     pub jobs: Vec<String>,
+    /// The rules of its firewall.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub firewall: Vec<Rule>,
 }
 
 /// Who has signed a [`SavedIdentity`].
@@ -59,8 +63,10 @@ impl Vms {
         let Some(membership) = self.0.node.membership() else { return Ok(None) };
         let me = membership.me;
         let uuid = id.to_string();
-        let record = membership.replica.read(move |replica| BackupRecord::of(replica, &uuid));
-        let record = record.await.map_err(read_error)?;
+        let record = membership.replica.read(move |replica| {
+            (BackupRecord::of(replica, &uuid), Scope::Guest(uuid).read(replica))
+        });
+        let (record, firewall) = record.await.map_err(read_error)?;
 
         let guest = guest_key(id);
         let access = membership.replica.views().borrow().access.clone();
@@ -74,6 +80,7 @@ impl Vms {
             pool: pool.map(|pool| (pool, access.pools().name_of(&pool))),
             rules: SavedRule::all_on(&access, me, &guest),
             jobs: record.runs.into_keys().collect(),
+            firewall,
         };
 
         let body = serde_json::to_string(&saved).map_err(|_| unexpected_outcome())?;
@@ -85,7 +92,8 @@ impl Vms {
         }))
     }
 
-    /// Returns the identity in a backup. Of an untrusted one, it returns only the tags.
+    /// Returns the identity in a backup. Of an untrusted one, it returns only the tags, and the
+    /// firewall rules that any user could write.
     ///
     /// # Errors
     /// The replica cannot be read.
@@ -99,7 +107,10 @@ impl Vms {
             && saved.uuid == backup.id.uuid.as_str()
         {
             match self.provenance_of(signed, saved.cluster.clone()).await? {
-                Provenance::Untrusted => untrusted.tags = saved.tags,
+                Provenance::Untrusted => {
+                    untrusted.tags = saved.tags;
+                    untrusted.firewall = untrusted_rules(saved.firewall);
+                }
                 trusted => return Ok((saved, trusted)),
             }
         }

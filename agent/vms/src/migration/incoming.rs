@@ -25,6 +25,7 @@ use super::proxy::Meter;
 use super::session::{Role, Session};
 use super::tracker::check_not_drained;
 use crate::Vms;
+use crate::firewall::SyncDepth;
 use crate::identity::guest_key;
 use crate::worker::failed;
 
@@ -196,6 +197,9 @@ impl Vms {
 
         if !is_dry_run {
             self.extend_identity_to_peer(membership, vm, peer)
+                .await
+                .map_err(|why| VmErrorKind::Failed.error(why))?;
+            self.sync_firewall(SyncDepth::Changes)
                 .await
                 .map_err(|why| VmErrorKind::Failed.error(why))?;
             self.enable_recovery_at_start().await;

@@ -45,6 +45,16 @@ impl Vms {
         let target = membership.roster().name_of(&order.target);
         let is_dry_run = job.is_none();
 
+        let facts = self.firewall_facts().await.map_err(|why| CheckKind::State.unknown(why))?;
+        if facts.is_filtered(vm.as_str())
+            && membership.lacks_feature(&order.target, Feature::Firewall)
+        {
+            let why = format!(
+                "{target} would not filter the guest's traffic: upgrade peerage there first"
+            );
+            return Err(CheckKind::State.failed(why));
+        }
+
         let departure = self.prepare_departure(membership, order, vm, job).await;
         let mut history = VmHistory::default();
         if !is_dry_run {

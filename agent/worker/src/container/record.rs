@@ -267,9 +267,11 @@ mod tests {
 
     #[test]
     fn record_of_each_format_is_read_whole() {
-        for text in
-            [include_str!("../golden/container-6.json"), include_str!("../golden/container-7.json")]
-        {
+        for text in [
+            include_str!("../golden/container-6.json"),
+            include_str!("../golden/container-7.json"),
+            include_str!("../golden/container-9.json"),
+        ] {
             let golden: serde_json::Value = serde_json::from_str(text).unwrap();
             let record = Record::deserialize(&golden).unwrap();
             assert_eq!(serde_json::to_value(WithFormat::new(&record)).unwrap(), golden);

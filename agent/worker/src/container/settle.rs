@@ -262,6 +262,9 @@ impl Containers<'_> {
         let instance = self.engine.require(&name)?;
         let pool = instance.settings.root("pool").unwrap_or_default();
         let settings = InstanceConfig::new(spec, pool, startability);
+        if startability != Startability::Locked {
+            self.worker.system.filter_container(&self.worker.state, spec)?;
+        }
         if settings.differences(&instance.settings).is_empty() {
             return Ok(());
         }

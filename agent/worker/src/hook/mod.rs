@@ -2,7 +2,7 @@
 //!
 //! libvirt runs this hook as root on the VM's host, twice for each start: with the operation
 //! `prepare` before it launches QEMU, and with `started` after that. An error aborts the start.
-//! On a host with failover it also runs it with `release`, when QEMU has ended.
+//! On a host with failover or a firewall it also runs it with `release`, when QEMU has ended.
 //! libvirt holds the domain's lock meanwhile, so nothing here may call libvirt.
 //!
 //! The *record* is peerage's file about a VM, and holds its *spec*, the description of its
@@ -26,7 +26,6 @@ use rustix::fs::OFlags;
 use tracing::warn;
 
 use crate::error::AtPath as _;
-use crate::log;
 use crate::ownership::rbd_clients;
 use crate::ownership::reading::Records;
 use crate::passthrough::start::check_start;
@@ -40,6 +39,7 @@ use crate::storage_driver::{DiskAccess, StorageDrivers as _};
 use crate::system::open_files::check_open_files;
 use crate::system::{HostSystem as _, LocalSystem, native_io, start_marks};
 use crate::transaction::garbage_disks;
+use crate::{firewall, log};
 
 /// Runs the hook with its arguments: the state directory, the UUID, and libvirt's operation. The
 /// domain's XML is on standard input.
@@ -56,7 +56,8 @@ pub fn hook_main(arguments: &[String]) -> Result<()> {
     let state = StateDir(state_path.into());
     let domain = Domain::parse(&io::read_to_string(io::stdin()).at("stdin")?)?;
     if operation == "release" {
-        return leases::release(&state, &id, &domain.name);
+        let released = leases::release(&state, &id, &domain.name);
+        return firewall::release_vm(&state, &id).and(released);
     }
     start_marks::record_attempt(&LocalSystem, &id);
 
@@ -88,7 +89,8 @@ fn before_launch(state: &StateDir, id: &VmId, domain: &Domain) -> Result<()> {
         rbd_clients::prepare_start(state, id, &used_disks(spec, domain))?;
     }
     check_devices(state, spec, domain)?;
-    seed::update_before_start(state, spec, domain)
+    seed::update_before_start(state, spec, domain)?;
+    firewall::prepare_vm(state, spec)
 }
 
 fn after_launch(state: &StateDir, id: &VmId, domain: &Domain) -> Result<()> {
@@ -160,12 +162,13 @@ fn check_startable<'r>(
     )
 }
 
-/// Checks the files that QEMU has opened, sets the VLANs, and stores the firmware that was chosen.
+/// Checks the files that QEMU has opened, sets the VLANs and the firewall, and stores the firmware that was chosen.
 fn finish_start(state: &StateDir, id: &VmId, spec: &VmSpec, domain: &Domain) -> Result<()> {
     check_open_files(&LocalSystem, spec, domain)?;
     for port in &domain.ports {
         set_vlan(port)?;
     }
+    firewall::finish_vm_start(state, spec)?;
     usb_watcher::spawn(state, id, domain)?;
     start_marks::record_success(&LocalSystem, id);
     let is_firmware_newly_chosen =

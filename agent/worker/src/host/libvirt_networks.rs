@@ -28,7 +28,11 @@ pub(crate) fn find(worker: &Worker, name: &str) -> Result<Bridge> {
             node = worker.context.node
         );
     }
-    Ok(Bridge { mtu: worker.system.find_bridge(&bridge)?.mtu, is_vlan_aware: false })
+    Ok(Bridge {
+        mtu: worker.system.find_bridge(&bridge)?.mtu,
+        is_vlan_aware: false,
+        is_vnet: false,
+    })
 }
 
 /// Reads the status file that libvirt keeps for an active network. A network of host devices has no

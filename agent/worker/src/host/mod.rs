@@ -260,7 +260,7 @@ pub(crate) fn limits(worker: &Worker) -> Limits {
 pub(crate) fn find_bridge(worker: &Worker, name: &str) -> Result<Bridge> {
     let bridge = worker.system.find_bridge(name)?;
     check_bridge(worker, &bridge)?;
-    Ok(Bridge { mtu: bridge.mtu, is_vlan_aware: bridge.is_vlan_aware })
+    Ok(Bridge { mtu: bridge.mtu, is_vlan_aware: bridge.is_vlan_aware, is_vnet: bridge.is_vnet })
 }
 
 /// Returns the sorted names of the bridges that the allowlist permits.

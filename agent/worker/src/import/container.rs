@@ -8,7 +8,7 @@ use peerage_guest::vm::import::{HEAD_BYTES, ImportOptions, ImportOrder};
 use peerage_guest::vm::{VmDetails, VmErrorKind};
 use peerage_types::text::decode_text;
 use peerage_vm::archive::ArchiveError;
-use peerage_vm::container::tar::{EntryKind, TarReader};
+use peerage_vm::container::tar::TarReader;
 use peerage_vm::container::{ForeignContainer, PCT_CONFIG, PCT_FIREWALL, setup};
 use peerage_vm::{Result, fail};
 use ring::digest::{SHA256, digest};
@@ -48,7 +48,7 @@ impl ContainerSource {
             let input = Recorder { input, copy: &mut head }.take(HEAD_BYTES as u64);
             read_description(TarReader::new(input, |_, _| None))
         })?;
-        let Some((config, has_firewall)) = description else {
+        let Some((config, firewall)) = description else {
             fail!(
                 Invalid,
                 "{} does not start with {PCT_CONFIG}, as one from vzdump does",
@@ -57,10 +57,8 @@ impl ContainerSource {
         };
 
         let mut container = ForeignContainer::parse(&reader.name, &config, &options.drop)?;
-        if has_firewall {
-            container.note_firewall();
-        }
-        let digest_input = format!("{has_firewall} {config}");
+        let digest_input = format!("{firewall}\0{config}");
+        container.set_firewall(firewall);
         container.summary.digest =
             HEXLOWER.encode(digest(&SHA256, digest_input.as_bytes()).as_ref());
         Ok(Self { container, head, reader })
@@ -69,7 +67,8 @@ impl ContainerSource {
     pub(super) fn import(self, worker: &Worker, order: &ImportOrder) -> Result<VmDetails> {
         let Self { container, head, reader } = self;
         let containers = Containers::new(worker)?;
-        let (plan, differences) = container.plan(&containers, &order.id, &order.options)?;
+        let (plan, differences, imported_rules) =
+            container.plan(&containers, &order.id, &order.options)?;
         // The size of its files is known only once they are unpacked.
         containers.check_space(&plan.spec.root, 0)?;
         let details = containers.build(plan, FinalState::Stopped, |spec| {
@@ -80,25 +79,32 @@ impl ContainerSource {
             setup::set_up_imported(&mut root)?;
             Ok(root)
         })?;
-        Ok(VmDetails { differences, ..details })
+        Ok(VmDetails { differences, imported_rules, ..details })
     }
 }
 
-/// Returns the configuration, and whether firewall rules follow it.
-fn read_description(mut archive: TarReader<impl Read>) -> io::Result<Option<(String, bool)>> {
+/// Returns the configuration, and the firewall rules that follow it.
+fn read_description(mut archive: TarReader<impl Read>) -> io::Result<Option<(String, String)>> {
     if !archive.next_entry()?.is_some_and(|entry| entry.has_path(PCT_CONFIG)) {
         return Ok(None);
     }
-    let mut config = Vec::new();
-    archive.by_ref().take(CONFIG_BYTES_MAX as u64 + 1).read_to_end(&mut config)?;
-    if config.len() > CONFIG_BYTES_MAX {
+    let config = read_member(&mut archive, "configuration", "shorten its notes")?;
+    let mut firewall = Vec::new();
+    if archive.next_entry()?.is_some_and(|entry| entry.has_path(PCT_FIREWALL)) {
+        firewall = read_member(&mut archive, "firewall", "move its IP sets to the cluster")?;
+    }
+    let config = decode_text(&config).map_err(ArchiveError::Text)?;
+    Ok(Some((config, String::from_utf8_lossy(&firewall).into_owned())))
+}
+
+fn read_member(archive: &mut impl Read, what: &str, remedy: &str) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    archive.take(CONFIG_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > CONFIG_BYTES_MAX {
         return Err(io::Error::other(VmErrorKind::Invalid.error(format_args!(
-            "the container's configuration exceeds the limit of {CONFIG_BYTES_MAX} bytes: shorten its \
-             notes, and run vzdump again"
+            "the container's {what} exceeds the limit of {CONFIG_BYTES_MAX} bytes: {remedy}, and run \
+             vzdump again"
         ))));
     }
-    let has_firewall = archive.next_entry()?.is_some_and(|entry| {
-        entry.has_path(PCT_FIREWALL) && !matches!(entry.kind, EntryKind::File { size: 0, .. })
-    });
-    Ok(Some((decode_text(&config).map_err(ArchiveError::Text)?, has_firewall)))
+    Ok(bytes)
 }

@@ -77,7 +77,8 @@ fn import_vm(worker: &Worker, order: &ImportOrder, source: Source) -> Result<VmD
     let Source { vm, mut data } = source;
     let inherited = identity::check_unused(worker, order)?;
     let host = Host::new(worker)?;
-    let ImportPlan { plan, differences } = plan_import(&host, &vm, &order.id, &order.options)?;
+    let ImportPlan { plan, differences, rules } =
+        plan_import(&host, &vm, &order.id, &order.options)?;
     identity::check_no_firmware_state(worker, &plan.spec)?;
 
     // The firmware state arrives with the disks, and is written in the transaction's last step.
@@ -94,5 +95,9 @@ fn import_vm(worker: &Worker, order: &ImportOrder, source: Source) -> Result<VmD
     };
     let details =
         build_and_fill(worker, &host, plan, Some(Box::new(fill)), last_step, FinalState::Stopped)?;
-    Ok(VmDetails { differences: [differences, inherited].concat(), ..details })
+    Ok(VmDetails {
+        differences: [differences, inherited].concat(),
+        imported_rules: rules,
+        ..details
+    })
 }

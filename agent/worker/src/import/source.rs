@@ -102,7 +102,7 @@ impl Source {
         let source = PveSource {
             file_name: reader.name.clone(),
             config: header.config.clone(),
-            has_firewall: header.has_firewall,
+            firewall: Some(header.firewall.clone()),
             sizes: header.devices.iter().map(|device| (device.key.clone(), device.size)).collect(),
         };
         Self::of_proxmox(&source, options, SourceData::Vma(reader, header))
@@ -139,11 +139,11 @@ impl Source {
             );
         }
         let path = worker.state.path(permit, IMPORT_PERMIT_EXTENSION);
-        let LocalVm { file_name, config, has_firewall, volumes } =
+        let LocalVm { file_name, config, firewall, volumes } =
             serde_json::from_slice(&fs::read(&path).at(&path)?).at(&path)?;
 
         let disks = LocalDisks::open(worker, &volumes)?;
-        let source = PveSource { file_name, config, has_firewall, sizes: disks.sizes() };
+        let source = PveSource { file_name, config, firewall, sizes: disks.sizes() };
         Self::of_proxmox(&source, options, SourceData::Local(disks))
     }
 
@@ -151,7 +151,7 @@ impl Source {
         if options.member.is_some() {
             fail!(Invalid, "--member applies only to an OVA: leave it out");
         }
-        let description = serde_json::json!([source.config, source.has_firewall, source.sizes]);
+        let description = serde_json::json!([source.config, source.firewall, source.sizes]);
         Ok(Self::new(pve::translate(source, &options.drop)?, &description.to_string(), data))
     }
 

@@ -61,6 +61,7 @@ pub(super) fn derive_spec(
         startup: old.map(|old| old.startup).unwrap_or_default(),
         failover: old.and_then(|old| old.failover.clone()),
         lease_dir: old.and_then(|old| old.lease_dir.clone()),
+        firewall: old.map(|old| old.firewall).unwrap_or_default(),
         protection: old.is_some_and(|old| old.protection),
         template: old.is_some_and(|old| old.template),
         cloud_init,

@@ -214,7 +214,8 @@ fn apply(
         set_stores_secrets(&worker.state, &new.id, stores_secrets)?;
         ownership::publish(worker, &new)?;
     }
-    hotplug::finish(worker, &new.id)
+    hotplug::finish(worker, &new.id)?;
+    if vm.live.is_some() { worker.system.filter_vm(&worker.state, &new) } else { Ok(()) }
 }
 
 /// Returns the CD drives whose medium the user has changed, each with its drive in the running VM.

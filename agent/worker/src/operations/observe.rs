@@ -13,7 +13,6 @@ use peerage_vm::container::ContainerSpec;
 use peerage_vm::spec::{Disk, VmSpec, Volume};
 use peerage_vm::{Result, fail};
 
-use crate::container;
 use crate::container::record::Record;
 use crate::reboot::startup;
 use crate::state::migration_journal;
@@ -23,10 +22,12 @@ use crate::system::bridges::HostBridge;
 use crate::system::guest_ports::GuestPorts;
 use crate::system::start_marks;
 use crate::worker::Worker;
+use crate::{container, firewall};
 
 /// Lists the VMs and containers, without touching a storage.
 pub(crate) fn observe_host(worker: &Worker) -> Result<HostObservation> {
-    let mut host = HostObservation::default();
+    let has_firewall = firewall::has_policy(&worker.state);
+    let mut host = HostObservation { has_firewall, ..HostObservation::default() };
     let bridges = worker.system.bridges()?;
     let ports = GuestPorts::default();
     let mount_table = worker.system.mount_table();
@@ -38,6 +39,7 @@ pub(crate) fn observe_host(worker: &Worker) -> Result<HostObservation> {
             Ok(Some(spec)) => {
                 vm.locations = spec.attached_disks().map(location_of).collect();
                 vm.startup = spec.startup;
+                host.has_firewall |= !spec.firewall.is_default();
                 vm.has_min_memory = spec.platform.settings.min_memory.is_some();
                 vm.obstacle = find_missing_network(worker, &spec, &bridges);
                 vm.warnings = direct_io::find_on_zfs(worker.system.as_ref(), &mount_table, &spec);
@@ -59,7 +61,10 @@ pub(crate) fn observe_host(worker: &Worker) -> Result<HostObservation> {
 
     for id in worker.state.list(CONTAINER_EXTENSION)? {
         let guest = match Record::read(&worker.state, &id) {
-            Ok(Some(record)) => observe_container(&record.spec, &bridges, &ports)?,
+            Ok(Some(record)) => {
+                host.has_firewall |= !record.spec.firewall.is_default();
+                observe_container(&record.spec, &bridges, &ports)?
+            }
             Ok(None) => continue,
             Err(error) => ManagedVm { record_error: Some(error.message), ..ManagedVm::default() },
         };

@@ -4,7 +4,7 @@
 //! says that it has done so in this boot (`virDriverShouldAutostart`). If a VM has a start order,
 //! `peerage-vms-start.service` creates that file before libvirt's daemon starts, and then starts all
 //! those domains itself. It does the same to leave out the VMs that the agent's [`verdict`] names.
-//! Otherwise it does nothing. It works without the agent and the helper.
+//! It also loads the containers' firewall. It works without the agent and the helper.
 //!
 //! The autostart flag stays libvirt's own, so a host without this unit still starts its VMs.
 
@@ -24,9 +24,9 @@ use super::verdict;
 use crate::error::AtPath as _;
 use crate::hypervisor::Hypervisor;
 use crate::libvirt::Libvirt;
-use crate::log;
 use crate::state::StateDir;
 use crate::system::{LocalSystem, start_marks};
+use crate::{firewall, log};
 
 /// The first argument that selects the startup.
 pub const STARTUP: &str = "@vm-startup";
@@ -64,7 +64,9 @@ pub(crate) fn is_in_progress(root: &Path) -> bool {
 
 fn hold_autostart(state: &StateDir) -> Result<()> {
     let verdict = verdict::wait(state)?;
-    for id in verdict.stale.union(&verdict.on_trial).filter(|id| id.is_container()) {
+    let unfiltered = firewall::load_at_boot(state)?;
+    let held = verdict.stale.union(&verdict.on_trial).chain(&unfiltered);
+    for id in held.filter(|id| id.is_container()) {
         // The agent then pauses a stale container.
         if let Err(error) = verdict::turn_off_onboot(state, id) {
             warn!(container = %id, %error, "cannot keep the container from starting");

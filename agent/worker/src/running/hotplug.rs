@@ -329,6 +329,7 @@ impl Hotplug<'_> {
         }
         let calls = self.worker.hypervisor.live_changes();
         calls.set_metadata(&self.spec.id, VLANS_NAMESPACE, &vlans_xml(&live.ports))?;
+        self.worker.system.filter_vm(&self.worker.state, self.spec)?;
         self.update_card(&port, Link::Up)?;
         self.worker.channel.report(format_args!("{} is connected to {}", nic.name(), nic.network));
         Ok(())

@@ -365,6 +365,7 @@ mod tests {
             include_str!("../golden/record-4.json"),
             include_str!("../golden/record-5.json"),
             include_str!("../golden/record-8.json"),
+            include_str!("../golden/record-9.json"),
         ] {
             let golden: serde_json::Value = serde_json::from_str(text).unwrap();
             let record = Record::deserialize(&golden).unwrap();

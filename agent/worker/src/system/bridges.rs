@@ -16,6 +16,7 @@ pub(crate) struct HostBridge {
     pub(crate) is_vlan_aware: bool,
     /// Whether peerage has created it.
     pub(crate) is_ours: bool,
+    pub(crate) is_vnet: bool,
     /// The VLAN of a new port, or 0.
     pub(crate) default_vlan: u64,
 }
@@ -34,6 +35,7 @@ fn parse_bridge(device: &Value) -> Option<HostBridge> {
         mtu: device["mtu"].as_u64()? as u32,
         is_vlan_aware: parameters["vlan_filtering"] == 1,
         is_ours: matches!(device["group"].as_str()?.parse(), Ok(HOST_GROUP | VNET_GROUP)),
+        is_vnet: device["group"].as_str()?.parse() == Ok(VNET_GROUP),
         default_vlan: parameters["vlan_default_pvid"].as_u64().unwrap_or(1),
     })
 }

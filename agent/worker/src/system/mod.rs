@@ -18,14 +18,16 @@ use std::fs;
 use std::path::Path;
 
 use peerage_guest::vm::VmId;
+use peerage_vm::container::ContainerSpec;
+use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 use rustix::process::{Pid, Signal, kill_process};
 
 use self::bridges::{HostBridge, list_bridges};
 use self::incus::{IncusApi, LocalIncus};
 use crate::error::AtPath as _;
-use crate::libvirt;
 use crate::state::StateDir;
+use crate::{firewall, libvirt};
 
 /// The directory of UEFI variables, where the security policies of distributions expect them.
 const NVRAM_DIR: &str = "/var/lib/libvirt/qemu/nvram";
@@ -39,6 +41,12 @@ const RUNTIME_DIR: &str = "/run/libvirt";
 pub(crate) trait HostSystem {
     /// Makes libvirt run the hook at each start of a VM.
     fn install_hook(&self, state: &StateDir) -> Result<()>;
+
+    /// Loads the firewall for the ports that a VM has now.
+    fn filter_vm(&self, state: &StateDir, spec: &VmSpec) -> Result<()>;
+
+    /// Loads the firewall for the cards that a container is about to get.
+    fn filter_container(&self, state: &StateDir, spec: &ContainerSpec) -> Result<()>;
 
     /// Returns the directory that has the host's `proc`, `sys`, `etc` and `usr`.
     fn root(&self) -> &Path;
@@ -94,6 +102,14 @@ pub(crate) struct LocalSystem;
 impl HostSystem for LocalSystem {
     fn install_hook(&self, state: &StateDir) -> Result<()> {
         hook_script::install(state)
+    }
+
+    fn filter_vm(&self, state: &StateDir, spec: &VmSpec) -> Result<()> {
+        firewall::connect_vm(state, spec)
+    }
+
+    fn filter_container(&self, state: &StateDir, spec: &ContainerSpec) -> Result<()> {
+        firewall::connect_container(state, spec)
     }
 
     fn root(&self) -> &Path {

@@ -16,18 +16,19 @@ use crate::state::StateDir;
 
 /// The types that are stored as whole files.
 const ROOTS: &str = "Change Claim ContainerReplicaRecord FreezeMark Intent Journal Manifest Record \
-    ReplicaFirmware ReplicaRecord SavedVm StagedFirmware";
+    ReplicaFirmware ReplicaRecord SavedVm StagedFirmware StoredPolicy";
 
 /// The containers, and the types that are stored as plain strings or numbers.
 const LEAVES: &str = "Box BTreeMap BTreeSet Option Vec \
     BackupName ByteSize DeviceName Digest IpAddr MigrationId PciAddress SnapshotName String VmId \
-    CpuFlags ForeignMetadata HyperV PciAddresses PciControllers Smbios";
+    CpuFlags ForeignMetadata HyperV PciAddresses PciControllers Smbios IpNet Name Peer Ports Service T";
 
 /// The files that declare all other stored types.
 const SOURCES: &[&str] = &[
     include_str!("../export/mod.rs"),
     include_str!("../container/record.rs"),
     include_str!("../container/tree/changes.rs"),
+    include_str!("../firewall/mod.rs"),
     include_str!("../running/freeze.rs"),
     include_str!("../state/migration_journal.rs"),
     include_str!("../records/snapshot_records.rs"),
@@ -37,6 +38,12 @@ const SOURCES: &[&str] = &[
     include_str!("../replica/record.rs"),
     include_str!("../replica/store.rs"),
     include_str!("../storage/claims.rs"),
+    include_str!("../../../../proto/firewall/src/ownership.rs"),
+    include_str!("../../../../proto/firewall/src/policy.rs"),
+    include_str!("../../../../proto/firewall/src/rule.rs"),
+    include_str!("../../../../proto/firewall/src/service.rs"),
+    include_str!("../../../../proto/firewall/src/settings.rs"),
+    include_str!("../../../../proto/firewall/src/switches.rs"),
     include_str!("../../../../proto/guest/src/vm/backup.rs"),
     include_str!("../../../../proto/guest/src/vm/container.rs"),
     include_str!("../../../../proto/guest/src/vm/details.rs"),

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use peerage_firewall::{Rule, Switches};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -82,6 +83,9 @@ pub struct VmDetails {
     /// How it fails over. Null if it does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failover: Option<FailoverPolicy>,
+    /// Its firewall options.
+    #[serde(default)]
+    pub firewall: Switches,
     /// Whether it and its disks are protected from removal.
     pub protection: bool,
     /// Whether its UEFI variables, TPM state and cloud-init login are also kept beside its disks.
@@ -101,6 +105,9 @@ pub struct VmDetails {
     /// What an adoption or an import would change. Only its plan has this.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub differences: Vec<Difference>,
+    /// The firewall rules that an import brings along.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub imported_rules: Vec<Rule>,
 }
 
 impl VmDetails {

@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
+use peerage_firewall::Switches;
 use peerage_inventory::Kind;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -251,6 +252,17 @@ pub struct VmChanges {
     /// The NFS 4 storage for the lease of a VM that fails over from a replica. By default the only one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lease_storage: Option<String>,
+    /// Whether its firewall is on, which drops all that comes in and that no rule allows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub firewall: Option<bool>,
+    /// Whether its source addresses are checked while its firewall is off. Turning that off needs
+    /// `dc.modify`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub anti_spoofing: Option<bool>,
+    /// Whether it may send from any address, and serve DHCP and router advertisements. Turning that on
+    /// needs `dc.modify`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub router: Option<bool>,
     /// Whether it and its disks are protected from removal.
     pub protection: Option<bool>,
     /// Whether its UEFI variables, TPM state and cloud-init login are also kept beside its disks,
@@ -294,6 +306,20 @@ impl VmChanges {
             || self.preferred_nodes.is_some()
             || self.max_replica_age_s.is_some()
             || self.lease_storage.is_some()
+    }
+
+    /// Returns whether it needs a node with the feature `fw`.
+    pub fn changes_firewall(&self) -> bool {
+        self.firewall.or(self.anti_spoofing).or(self.router).is_some()
+    }
+
+    /// Returns a guest's firewall options after the change.
+    pub fn applied_to(&self, current: Switches) -> Switches {
+        Switches {
+            enabled: self.firewall.unwrap_or(current.enabled),
+            anti_spoofing: self.anti_spoofing.unwrap_or(current.anti_spoofing),
+            router: self.router.unwrap_or(current.router),
+        }
     }
 
     /// Returns whether it has an option that only a container takes.

@@ -11,5 +11,5 @@ mod tests;
 mod tracker;
 
 pub use frames::{FRAME_BYTES_MAX, FilterInstruction, Mac, socket_filter};
-pub use ports::{TapPort, parse_tap_ports};
+pub use ports::{TapPort, parse_mac, parse_tap_ports};
 pub use tracker::AddressTracker;

@@ -26,13 +26,16 @@ pub fn parse_tap_ports(status_xml: &str) -> Option<(VmId, Vec<TapPort>)> {
     Some((id, interfaces.into_iter().filter_map(parse_port).collect()))
 }
 
+/// Parses a MAC address with colons.
+pub fn parse_mac(text: &str) -> Option<Mac> {
+    let bytes = text.split(':').map(|digits| u8::from_str_radix(digits, 16).ok());
+    bytes.collect::<Option<Vec<u8>>>()?.try_into().ok()
+}
+
 fn parse_port(interface: Node<'_, '_>) -> Option<TapPort> {
-    let mut mac = Vec::new();
-    for digits in value(interface, "mac@address")?.split(':') {
-        mac.push(u8::from_str_radix(digits, 16).ok()?);
-    }
+    let mac = parse_mac(value(interface, "mac@address")?)?;
     // A card on one of libvirt's networks has its bridge in `<actual>`.
     let bridge =
         text(interface, "source@bridge").or_else(|| text(interface, "actual/source@bridge"));
-    Some(TapPort { device: text(interface, "target@dev")?, bridge, mac: mac.try_into().ok()? })
+    Some(TapPort { device: text(interface, "target@dev")?, bridge, mac })
 }

@@ -53,8 +53,8 @@ pub struct VmaHeader {
     uuid: Vec<u8>,
     /// The VM's configuration.
     pub config: String,
-    /// Whether it has firewall rules.
-    pub has_firewall: bool,
+    /// Its firewall rules, or an empty text.
+    pub firewall: String,
     /// The devices. A [`ClusterSink`] knows each by its position here.
     pub devices: Vec<VmaDevice>,
 }
@@ -90,7 +90,10 @@ impl VmaHeader {
         let header = Self {
             uuid: bytes[UUID].to_vec(),
             config: decode_text(config).map_err(ArchiveError::Text)?,
-            has_firewall: configs.contains_key(FIREWALL_CONFIG),
+            firewall: String::from_utf8_lossy(
+                configs.get(FIREWALL_CONFIG).copied().unwrap_or_default(),
+            )
+            .into_owned(),
             devices,
         };
         let total = header.devices.iter().map(|device| device.size).fold(0, u64::saturating_add);

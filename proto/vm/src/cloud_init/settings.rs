@@ -215,7 +215,8 @@ impl CloudInit {
         Self { password_hash: None, user_data: None, ..self.clone() }
     }
 
-    pub(crate) fn to_details(&self) -> CloudInitDetails {
+    /// Returns what users see of them.
+    pub fn to_details(&self) -> CloudInitDetails {
         CloudInitDetails {
             hostname: self.hostname.clone(),
             user: self.user.clone(),

@@ -3,6 +3,7 @@
 //! Each step takes the settings that it can keep out of the configuration. All others become
 //! differences, so a setting that is unknown here cannot be lost silently.
 
+use peerage_firewall::Rule;
 use peerage_guest::vm::container::{DEFAULT_DISK, DEFAULT_MEMORY};
 use peerage_guest::vm::import::pve_config::{Properties, PveConfig, parse_flag};
 use peerage_guest::vm::import::{ImportOptions, NO_NETWORK, SourceNic, SourceVm};
@@ -14,6 +15,7 @@ use super::plan_copy::parse_name;
 use super::spec::Card;
 use crate::cloud_init::shell_quote;
 use crate::import::ForeignVm;
+use crate::import::firewall::ForeignFirewall;
 use crate::spec::NICS_MAX;
 use crate::{Result, fail};
 
@@ -45,6 +47,7 @@ pub struct ForeignContainer {
     pub summary: SourceVm,
     config: PveConfig,
     notes: Option<String>,
+    firewall: ForeignFirewall,
     differences: Vec<Difference>,
 }
 
@@ -83,6 +86,7 @@ impl ForeignContainer {
                 tag: card.take_with("tag", |tag| tag.parse().ok()),
                 mac: card.take_with("hwaddr", parse_mac),
                 disconnected: card.take_flag("link_down") == Some(true),
+                firewall: card.take_flag("firewall") == Some(true),
             });
         }
         if let Some(arch) = config.settings.remove("arch")
@@ -92,17 +96,16 @@ impl ForeignContainer {
             let reason = format!("the container is for {arch}, and peerage runs only x86-64");
             summary.obstacles.insert("arch".to_owned(), reason);
         }
-        Ok(Self { summary, config, notes, differences })
+        Ok(Self { summary, config, notes, firewall: ForeignFirewall::default(), differences })
     }
 
-    /// Notes that the archive has firewall rules.
-    pub fn note_firewall(&mut self) {
-        let effect = "peerage has no firewall for guests, so the rules are not imported";
-        self.differences.push(Difference::visible("firewall", "", effect));
+    /// Gives it the text of the archive's firewall rules.
+    pub fn set_firewall(&mut self, text: String) {
+        self.firewall.text = Some(text);
     }
 
-    /// Plans the container, and lists how it differs from its original. The agent has mapped each
-    /// card in `options` to a bridge.
+    /// Plans the container, and returns how it differs from its original, and its firewall rules. The
+    /// agent has mapped each card in `options` to a bridge.
     ///
     /// # Errors
     /// The container cannot run here.
@@ -111,7 +114,7 @@ impl ForeignContainer {
         host: &dyn ContainerHost,
         id: &VmId,
         options: &ImportOptions,
-    ) -> Result<(Plan, Vec<Difference>)> {
+    ) -> Result<(Plan, Vec<Difference>, Vec<Rule>)> {
         if let Some((key, reason)) = self.summary.obstacles.first_key_value() {
             fail!(Refused, "{reason}: to import it anyway, add --drop {key}");
         }
@@ -128,6 +131,7 @@ impl ForeignContainer {
             config: self.config.clone(),
             differences: self.differences.clone(),
             settings: CloudInitOptions::default(),
+            firewall: self.firewall.clone(),
         };
         import.draft.spec.notes.clone_from(&self.notes);
         import.take_resources()?;
@@ -139,7 +143,10 @@ impl ForeignContainer {
         import.take_settings();
         import.take_features();
         import.list_leftovers();
-        Ok((import.draft.finish()?, import.differences))
+        import.draft.protect_vnets(&[]);
+        let rules =
+            import.firewall.translate(&mut import.draft.spec.firewall, &mut import.differences);
+        Ok((import.draft.finish()?, import.differences, rules))
     }
 }
 
@@ -150,6 +157,7 @@ struct Translation<'h> {
     differences: Vec<Difference>,
     /// The addresses of the first card, which are already in the container's files.
     settings: CloudInitOptions,
+    firewall: ForeignFirewall,
 }
 
 impl Translation<'_> {
@@ -260,6 +268,7 @@ impl Translation<'_> {
         };
         let new_card = Card { index, interface, network: String::new(), tag: None, mac };
         self.draft.connect(new_card, &connection)?;
+        self.firewall.add_card(source, index);
 
         let addresses = ["ip", "ip6"].map(|key| card.take(key));
         let gateways = ["gw", "gw6"].map(|key| card.take(key));
@@ -268,7 +277,6 @@ impl Translation<'_> {
             self.settings.addresses = fixed.collect();
             self.settings.gateways = gateways.iter().flatten().flat_map(|ip| ip.parse()).collect();
         }
-        // The rules of a firewall have a difference of their own.
         for known in ["bridge", "tag", "hwaddr", "type", "link_down", "firewall"] {
             card.take(known);
         }

@@ -5,6 +5,7 @@
 
 use std::mem::take;
 
+use peerage_firewall::Switches;
 use peerage_guest::vm::container::{DEFAULT_DISK, DEFAULT_MEMORY, HostMount};
 use peerage_guest::vm::mac::random_mac;
 use peerage_guest::vm::{
@@ -112,6 +113,7 @@ pub fn plan_create(host: &dyn ContainerHost, name: &VmName, options: &VmOptions)
     for card in rest.nets.take().unwrap_or_default() {
         draft.add_card(&card)?;
     }
+    draft.protect_vnets(&[]);
     let container = rest.container.take().unwrap_or_default();
     if container.nesting {
         draft.enable_nesting()?;
@@ -167,6 +169,7 @@ impl<'h> Draft<'h> {
             settings: CloudInit::for_existing_guest(name.as_str()),
             onboot: false,
             startup: Startup::default(),
+            firewall: Switches::default(),
             protection: false,
             template: false,
         };
@@ -259,6 +262,18 @@ impl<'h> Draft<'h> {
         }
         self.spec.cards.push(card);
         Ok(())
+    }
+
+    /// Turns the check of source addresses on for a container that comes onto a vnet. `earlier` are the
+    /// cards that it had before.
+    pub(super) fn protect_vnets(&mut self, earlier: &[Card]) {
+        let has_vnet = |cards: &[Card]| {
+            cards
+                .iter()
+                .any(|card| self.host.bridge(&card.network).is_ok_and(|bridge| bridge.is_vnet))
+        };
+        self.spec.firewall.anti_spoofing |=
+            self.spec.cards != earlier && has_vnet(&self.spec.cards) && !has_vnet(earlier);
     }
 
     /// Returns the next of the host's unused MAC addresses, or else a random one.

@@ -39,6 +39,9 @@ pub fn plan_change(
         }
     }
     change_cards(&mut draft, &mut rest)?;
+    draft.protect_vnets(&current.cards);
+    draft.spec.firewall = changes.applied_to(draft.spec.firewall);
+    (rest.firewall, rest.anti_spoofing, rest.router) = (None, None, None);
     change_host_access(&mut draft, &mut rest)?;
 
     let settings = take_settings(&mut rest.cloud_init);

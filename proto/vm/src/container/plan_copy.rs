@@ -34,6 +34,8 @@ pub fn plan_clone(
     let id = VmId::for_container(host.random());
     let mut draft = Draft::copy_of(host, source, id, name, storage)?;
     draft.inherit_cards(source, None, NewMacs::Yes)?;
+    draft.spec.firewall = source.firewall.of_clone();
+    draft.protect_vnets(&[]);
     draft.inherit_host_access(source, None);
     draft.make_mounts_read_only();
     draft.spec.onboot = source.onboot;
@@ -90,6 +92,10 @@ pub fn plan_restore(
     let new_macs = if is_copy { NewMacs::Yes } else { NewMacs::No };
     draft.inherit_cards(saved, options.network.as_deref(), new_macs)?;
     draft.inherit_host_access(saved, current);
+    if is_copy {
+        draft.spec.firewall = saved.firewall.of_clone();
+        draft.protect_vnets(&[]);
+    }
     if is_copy && let Some(original) = host.container(&saved.id)? {
         // The container that was backed up is still on this host, beside the new one.
         draft.spec.settings = saved.settings.with_login_of(&original.settings);
@@ -99,6 +105,7 @@ pub fn plan_restore(
     if let Some(current) = current {
         draft.spec.onboot = current.onboot && !saved.template;
         draft.spec.startup = current.startup;
+        draft.spec.firewall = current.firewall;
         draft.spec.settings = saved.settings.with_login_of(&current.settings);
     } else if !is_copy {
         draft.spec.onboot = saved.onboot && !saved.template;
@@ -171,6 +178,7 @@ impl<'h> Draft<'h> {
         draft.spec.image = source.image.as_ref().map(printable);
         draft.spec.settings = source.settings.clone();
         draft.spec.has_high_ids = source.has_high_ids;
+        draft.spec.firewall = source.firewall;
         Ok(draft)
     }
 

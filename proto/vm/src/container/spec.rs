@@ -1,5 +1,6 @@
 //! The spec of a container. Its JSON is a stored format, in records and in backups.
 
+use peerage_firewall::Switches;
 use peerage_guest::vm::container::{ContainerDetails, HostMount};
 use peerage_guest::vm::hardware::HardwareSettings;
 use peerage_guest::vm::{
@@ -8,7 +9,7 @@ use peerage_guest::vm::{
 use serde::{Deserialize, Serialize};
 
 use crate::cloud_init::CloudInit;
-use crate::format::{CONTAINER_FORMAT, OWNERS_FORMAT, Stored};
+use crate::format::{CONTAINER_FORMAT, FIREWALL_FORMAT, OWNERS_FORMAT, Stored};
 use crate::spec::StorageDir;
 
 /// The name of a container's only disk.
@@ -47,6 +48,9 @@ pub struct ContainerSpec {
     pub onboot: bool,
     /// Its place among the containers that start at boot.
     pub startup: Startup,
+    /// Its firewall options.
+    #[serde(default, skip_serializing_if = "Switches::is_default")]
+    pub firewall: Switches,
     /// Whether it is protected from removal.
     pub protection: bool,
     /// Whether it is a template.
@@ -221,6 +225,7 @@ impl ContainerSpec {
             onboot: self.onboot,
             startup: self.startup,
             failover: None,
+            firewall: self.firewall,
             protection: self.protection,
             store_secrets: false,
             template: self.template,
@@ -229,6 +234,7 @@ impl ContainerSpec {
             warnings: Vec::new(),
             quirks: Vec::new(),
             differences: Vec::new(),
+            imported_rules: Vec::new(),
         }
     }
 
@@ -268,6 +274,9 @@ fn card_details(card: &Card) -> NicDetails {
 
 impl Stored for ContainerSpec {
     fn lowest_format(&self) -> u32 {
+        if !self.firewall.is_default() {
+            return FIREWALL_FORMAT;
+        }
         if self.has_high_ids { OWNERS_FORMAT } else { CONTAINER_FORMAT }
     }
 }

@@ -6,6 +6,7 @@ use peerage_guest::vm::import::{SourceNic, SourceVm};
 use peerage_guest::vm::passthrough::DeviceKind;
 use peerage_guest::vm::{ByteSize, Difference, Firmware, OsType, Startup, VmName, printable};
 
+use super::firewall::ForeignFirewall;
 use crate::cloud_init::CloudInit;
 use crate::models::{CpuModel, DiskBus, NicModel};
 use crate::settings::{DiskSettings, MachineSettings};
@@ -36,6 +37,7 @@ pub struct ForeignVm {
     pub(crate) is_template: bool,
     pub(crate) is_protected: bool,
     pub(crate) startup: Startup,
+    pub(crate) firewall: ForeignFirewall,
     pub(crate) differences: Vec<Difference>,
 }
 
@@ -106,6 +108,7 @@ impl ForeignVm {
             is_template: false,
             is_protected: false,
             startup: Startup::default(),
+            firewall: ForeignFirewall::default(),
             differences: Vec::new(),
         };
         vm.set_notes(notes);

@@ -3,6 +3,7 @@
 //! The result is a [`ForeignVm`], which names no file or device, and which `plan_import` fits to a
 //! host. Whatever a translation cannot keep becomes a `Difference`.
 
+pub(crate) mod firewall;
 mod foreign_vm;
 pub mod ovf;
 pub mod pve;

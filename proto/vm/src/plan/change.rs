@@ -57,6 +57,8 @@ pub fn plan_change(
     remove_cds(&mut draft.spec, &changes.remove_cds)?;
     change_disks(&mut draft, spec, running_domain, changes)?;
     change_nics(&mut draft, changes)?;
+    draft.protect_vnets(&spec.nics);
+    draft.spec.firewall = changes.applied_to(draft.spec.firewall);
     change_cds(&mut draft, changes)?;
     draft.change_devices(spec, changes)?;
 

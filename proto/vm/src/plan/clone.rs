@@ -36,6 +36,7 @@ pub fn plan_clone(
         startup: Startup::default(),
         failover: None,
         lease_dir: None,
+        firewall: source.firewall.of_clone(),
         protection: false,
         template: false,
         ..source.clone()
@@ -58,6 +59,7 @@ pub fn plan_clone(
         draft.spec.disks.push(Disk { chain, ..disk.clone() });
     }
     clone_nics(&mut draft, source)?;
+    draft.protect_vnets(&[]);
     draft.admit_inherited_devices(None);
     repair_boot_order(&mut draft.spec, source);
 

@@ -44,6 +44,7 @@ pub fn plan_creation(host: &dyn PlanHost, name: &VmName, options: &VmOptions) ->
         }
         draft.add_nic(&nic)?;
     }
+    draft.protect_vnets(&[]);
     add_cds(&mut draft, options)?;
 
     let is_cloud_image = options.image.is_some() && options.os == OsType::Linux;

@@ -73,6 +73,8 @@ pub struct Bridge {
     pub mtu: u32,
     /// Whether it filters VLANs.
     pub is_vlan_aware: bool,
+    /// Whether it is a vnet, on which the source addresses of new guests are checked.
+    pub is_vnet: bool,
 }
 
 /// A disk image or a CD image.

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use peerage_firewall::Rule;
 use peerage_guest::vm::hardware::CacheMode;
 use peerage_guest::vm::import::{ImportOptions, NO_NETWORK};
 use peerage_guest::vm::{ByteSize, Difference, NicOptions, VmId, printable};
@@ -13,6 +14,7 @@ use super::disks::DiskContent;
 use super::draft::{Draft, Plan};
 use super::host::PlanHost;
 use super::passthrough::admit_existing;
+use crate::import::firewall::ForeignFirewall;
 use crate::import::{ForeignNic, ForeignVm};
 use crate::quirks::Quirk;
 use crate::spec::{CDROM, CDS_MAX, CdDrive, DISKS_MAX, Disk, HostDevice, NICS_MAX, Nic, VmSpec};
@@ -29,6 +31,8 @@ pub struct ImportPlan {
     pub plan: Plan,
     /// How it differs from the original.
     pub differences: Vec<Difference>,
+    /// The rules of its firewall.
+    pub rules: Vec<Rule>,
 }
 
 struct Import<'a> {
@@ -38,6 +42,7 @@ struct Import<'a> {
     differences: Vec<Difference>,
     /// The new name of each device that can boot, by its key.
     boot_names: BTreeMap<&'a str, String>,
+    firewall: ForeignFirewall,
 }
 
 /// Plans a VM with the UUID `id`.
@@ -65,7 +70,14 @@ pub fn plan_import(
     let mut draft = Draft::new(host, initial_spec(vm, id, options));
     let mut differences = vm.differences.clone();
     differences.extend(draft.fit_imported_platform(vm)?);
-    let mut import = Import { draft, vm, options, differences, boot_names: BTreeMap::new() };
+    let mut import = Import {
+        draft,
+        vm,
+        options,
+        differences,
+        boot_names: BTreeMap::new(),
+        firewall: vm.firewall.clone(),
+    };
     import.note_new_uuid();
     import.add_disks()?;
     import.add_cds()?;
@@ -75,9 +87,11 @@ pub fn plan_import(
     import.add_devices().map_err(|why| why.at("devices"))?;
     import.set_boot_order();
 
-    let Import { mut draft, differences, .. } = import;
+    let Import { mut draft, mut differences, firewall, .. } = import;
+    let rules = firewall.translate(&mut draft.spec.firewall, &mut differences);
+    draft.protect_vnets(&[]);
     draft.place_built_in_devices(None, &Default::default())?;
-    Ok(ImportPlan { plan: draft.finish()?, differences })
+    Ok(ImportPlan { plan: draft.finish()?, differences, rules })
 }
 
 fn initial_spec(vm: &ForeignVm, id: &VmId, options: &ImportOptions) -> VmSpec {
@@ -178,6 +192,7 @@ impl<'a> Import<'a> {
 
         let nic = self.new_nic(foreign)?;
         self.boot_names.insert(name, nic.name());
+        self.firewall.add_card(source, nic.index);
         self.connect_nic(nic, foreign, &mapping.to, mapping.tag.or(source.tag))
     }
 

@@ -40,7 +40,7 @@ impl Draft<'_> {
     /// Connects a card to the bridge that `options` names, and adds it to the planned VM, which
     /// must not have the card yet.
     pub(super) fn connect_and_add_nic(&mut self, mut nic: Nic, options: &NicOptions) -> Result<()> {
-        let Bridge { mtu, is_vlan_aware } = self.host.bridge(&options.network)?;
+        let Bridge { mtu, is_vlan_aware, .. } = self.host.bridge(&options.network)?;
         check_tag(options, is_vlan_aware)?;
         nic.change(options)?;
 
@@ -53,6 +53,17 @@ impl Draft<'_> {
         }
         self.spec.nics.push(Nic { mtu: Some(mtu), ..nic });
         Ok(())
+    }
+
+    /// Turns the check of source addresses on for a VM that comes onto a vnet. `earlier` are the cards that
+    /// it had before.
+    pub(super) fn protect_vnets(&mut self, earlier: &[Nic]) {
+        let has_vnet = |nics: &[Nic]| {
+            let mut bridged = nics.iter().filter(|nic| !nic.is_libvirt_network);
+            bridged.any(|nic| self.host.bridge(&nic.network).is_ok_and(|bridge| bridge.is_vnet))
+        };
+        self.spec.firewall.anti_spoofing |=
+            self.spec.nics != earlier && has_vnet(&self.spec.nics) && !has_vnet(earlier);
     }
 
     /// Returns the next of the host's unused MAC addresses, or else a random one.

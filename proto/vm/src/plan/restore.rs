@@ -60,6 +60,9 @@ pub fn plan_restore(
     let current_disks = current.map(|current| &current.disks[..]).unwrap_or_default();
     restore_disks(&mut draft, source, current_disks, options)?;
     restore_nics(&mut draft, saved, current, options)?;
+    if draft.spec.id != saved.id && current.is_none() {
+        draft.protect_vnets(&[]);
+    }
     draft.admit_inherited_devices(current);
     keep_other_disks(&mut draft, source, current_disks)?;
     // The order may name a disk that is excluded from backups, or a card that is left out.
@@ -154,6 +157,7 @@ fn new_vm_spec(host: &dyn PlanHost, saved: &VmSpec, options: &RestoreOptions) ->
         startup: Startup::default(),
         failover: None,
         lease_dir: None,
+        firewall: saved.firewall.of_clone(),
         protection: false,
         cloud_init,
         ..saved.clone()

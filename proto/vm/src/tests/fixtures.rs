@@ -123,14 +123,17 @@ impl PlanHost for TestHost {
 
     fn bridge(&self, name: &str) -> Result<Bridge> {
         match name {
-            "lan" | "trunk" => Ok(Bridge { mtu: 1450, is_vlan_aware: name == "trunk" }),
+            "lan" | "trunk" => {
+                Ok(Bridge { mtu: 1450, is_vlan_aware: name == "trunk", is_vnet: false })
+            }
+            "vnet" => Ok(Bridge { mtu: 1370, is_vlan_aware: false, is_vnet: true }),
             _ => fail!(Refused, "no bridge"),
         }
     }
 
     fn libvirt_network(&self, name: &str) -> Result<Bridge> {
         match name {
-            "default" => Ok(Bridge { mtu: 1500, is_vlan_aware: false }),
+            "default" => Ok(Bridge { mtu: 1500, is_vlan_aware: false, is_vnet: false }),
             _ => fail!(Refused, "no network of libvirt"),
         }
     }

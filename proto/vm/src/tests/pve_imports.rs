@@ -45,14 +45,14 @@ fn import(lines: &str) -> ImportPlan {
 
 #[test]
 fn start_order_is_kept() {
-    let ImportPlan { plan, differences } = import("startup: order=2,up=30,down=60");
+    let ImportPlan { plan, differences, .. } = import("startup: order=2,up=30,down=60");
     assert_eq!(plan.spec.startup.to_string(), "order=2,up=30,down=60");
     assert_eq!(differences, []);
 }
 
 #[test]
 fn default_vm_has_no_difference_and_keeps_its_ids() {
-    let ImportPlan { plan, differences } =
+    let ImportPlan { plan, differences, .. } =
         import("ide2: none,media=cdrom\nboot: order=ide2;scsi0;net0");
     assert_eq!(differences, []);
     assert_eq!(plan.spec.disks[0].chain.size.0, (1 << 30) + 512);
@@ -99,7 +99,7 @@ fn each_setting_that_is_not_kept_is_listed() {
         ("rng0: /dev/hwrng", false),
     ];
     for (line, needs_consent) in settings {
-        let ImportPlan { plan, differences } = import(line);
+        let ImportPlan { plan, differences, .. } = import(line);
         let first = differences.first().expect(line);
         assert!(line.starts_with(&first.item) && first.needs_consent == needs_consent, "{first}");
         assert!(!plan.spec.onboot);
@@ -110,7 +110,7 @@ fn each_setting_that_is_not_kept_is_listed() {
 
 #[test]
 fn snapshots_and_pending_changes_do_not_override_the_settings() {
-    let ImportPlan { plan, differences } =
+    let ImportPlan { plan, differences, .. } =
         import("#a%3A <b>%00\r\n#%C3%A9\r\n[PENDING]\ncores: 3\n[old]\n#then\nargs: -S\n");
     assert_eq!(plan.spec.platform.cores, 1);
     assert_eq!(plan.spec.description.as_deref(), Some("a: <b>\né"));
@@ -137,7 +137,7 @@ fn windows_keeps_its_machine_version_firmware_and_smbios() {
     let windows = "ostype: win11\nmachine: q35\nbios: ovmf\nefidisk0: local:a,efitype=4m
 tpmstate0: local:b,version=v2.0\nsmbios1: serial=YSxi,base64=1\nsockets: 2\ncores: 2\nmeta: creation-qemu=";
     for (created, pinned) in [("8.1.5", "pc-q35-5.1"), ("9.2.0", "pc-q35-9.2")] {
-        let ImportPlan { plan, differences } = import(&format!("{windows}{created}"));
+        let ImportPlan { plan, differences, .. } = import(&format!("{windows}{created}"));
         assert!(differences.iter().any(|difference| difference.removed == [pinned]));
         assert_eq!(plan.spec.platform.firmware, Firmware::UefiSecure);
         let expected = [
@@ -175,7 +175,7 @@ fn cloud_init_is_kept_only_if_the_network_stays_the_same() {
         ("searchdomain: example.org\ntemplate: 1", true),
     ];
     for (lines, is_kept) in cases {
-        let ImportPlan { plan, differences } = import(&format!("{drive}{lines}"));
+        let ImportPlan { plan, differences, .. } = import(&format!("{drive}{lines}"));
         assert_eq!(plan.spec.cloud_init.is_some(), is_kept, "{lines}");
         let is_restored = json!(plan.spec.cloud_init)["is_restored"] == true;
         assert_eq!(is_restored, is_kept && !plan.spec.template);
@@ -223,4 +223,38 @@ fn machine_without_a_version_gets_the_newest_although_qemu_has_an_alias_of_that_
     let vm = translate(&source, &[]).unwrap();
     let imported = plan_import(&host, &vm, &VmId::from_random(1), &options(json!({}))).unwrap();
     assert_eq!(imported.plan.spec.platform.machine, "pc-q35-7.2");
+}
+
+#[test]
+fn filtered_vm_arrives_filtered_with_its_rules_on_the_right_cards() {
+    let config = format!("{BASE}net9: virtio=BC:24:11:00:00:02,bridge=a,firewall=1");
+    let import = |firewall: Option<&str>| {
+        let source = PveSource {
+            config: config.clone(),
+            firewall: firewall.map(str::to_owned),
+            sizes: [("scsi0".to_owned(), 1 << 30)].into(),
+            ..PveSource::default()
+        };
+        plan_import(
+            &TestHost::new(),
+            &translate(&source, &[]).unwrap(),
+            &UUID.parse().unwrap(),
+            &options(json!({})),
+        )
+        .unwrap()
+    };
+
+    let rules = "\u{feff}[OPTIONS]\r\nenable: 1\r\n[RULES]\r\nIN SSH(ACCEPT) -i net9\r\nIN ACCEPT -sport 53\r\n";
+    let ImportPlan { plan, differences, rules } = import(Some(rules));
+    assert!(plan.spec.firewall.enabled);
+    let rules = Vec::from_iter(rules.iter().map(ToString::to_string));
+    assert_eq!(rules, ["allow in any on net0", "allow out any on net0", "allow in ssh on net1"]);
+    assert!(
+        differences
+            .iter()
+            .any(|lost| lost.needs_consent && lost.removed == ["IN ACCEPT -sport 53"])
+    );
+
+    assert!(import(None).plan.spec.firewall.enabled);
+    assert!(!import(Some("")).plan.spec.firewall.enabled);
 }

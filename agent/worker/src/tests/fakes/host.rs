@@ -204,6 +204,18 @@ impl HostSystem for FakeSystem {
         self.machine.call("install_hook", "", || Ok(()))
     }
 
+    fn filter_vm(&self, _: &StateDir, _: &peerage_vm::spec::VmSpec) -> Result<()> {
+        Ok(())
+    }
+
+    fn filter_container(
+        &self,
+        _: &StateDir,
+        _: &peerage_vm::container::ContainerSpec,
+    ) -> Result<()> {
+        Ok(())
+    }
+
     fn root(&self) -> &Path {
         Path::new(&self.machine.root)
     }

@@ -10,6 +10,9 @@ use crate::vm::startup::Startup;
 /// What is known of a host's VMs without touching libvirt or a storage.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostObservation {
+    /// Whether the host has a stored policy of the firewall, or a guest with firewall options.
+    #[serde(default)]
+    pub has_firewall: bool,
     /// The VMs and containers that have a record.
     pub vms: BTreeMap<VmId, ManagedVm>,
     /// Why the VMs would not shut down cleanly with the host.

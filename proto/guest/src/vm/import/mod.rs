@@ -122,6 +122,9 @@ pub struct SourceNic {
     pub mac: Option<String>,
     /// Whether its link was down.
     pub disconnected: bool,
+    /// Whether Proxmox VE's firewall may filter it.
+    #[serde(default)]
+    pub firewall: bool,
 }
 
 /// A vzdump archive or an OVA on a storage.
@@ -165,8 +168,8 @@ pub struct LocalVm {
     pub file_name: String,
     /// The text of that file.
     pub config: String,
-    /// Whether it has a file with firewall rules.
-    pub has_firewall: bool,
+    /// The text of its `.fw` file. It is empty if there is none, and `None` if that is unknown.
+    pub firewall: Option<String>,
     /// The path of each volume, by its key in the configuration.
     pub volumes: BTreeMap<String, String>,
 }

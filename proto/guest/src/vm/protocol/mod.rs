@@ -14,6 +14,7 @@ pub(crate) mod usage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use peerage_firewall::{FirewallReport, FirewallRequest};
 use peerage_inventory::Kind;
 use peerage_inventory::record_keys::RecordKeys;
 use peerage_storage::ResticRepository;
@@ -221,6 +222,8 @@ pub enum VmRequest {
     CheckBoot(VmId),
     /// Returns [`VmOutcome::Source`], [`VmOutcome::Vm`] or [`VmOutcome::Archives`].
     Import(ImportRequest),
+    /// Loads the rules of the guests' firewalls.
+    Firewall(Box<FirewallRequest>),
 }
 
 impl VmRequest {
@@ -289,6 +292,19 @@ impl VmRequest {
             | Self::Failover(_) => Some(Kind::Vm),
             _ => self.guest().map(VmId::kind),
         }
+    }
+
+    /// Returns whether it can start a guest, or give a running one a network card.
+    pub fn may_connect_guest(&self) -> bool {
+        matches!(
+            self,
+            Self::Change(..)
+                | Self::ChangeSnapshots(..)
+                | Self::Ownership(OwnershipRequest::TakeOver(_))
+                | Self::Failover(_)
+                | Self::Backup(BackupRequest::Restore(..) | BackupRequest::RestoreFrom(..))
+                | Self::Replica(ReplicaRequest::Promote(..))
+        )
     }
 
     /// Returns whether the allowlist must permit migrations. Finishing a migration needs no
@@ -399,6 +415,8 @@ pub enum VmOutcome {
     Replicas(Vec<StoredReplica>),
     /// Whether the guest shows signs of life.
     Booted(bool),
+    /// The state of the firewall.
+    Firewall(FirewallReport),
     /// The state after a recovery.
     Recovered {
         /// The VMs that were removed in the last 30 days, whose permissions and tags must end.

@@ -30,7 +30,7 @@ fn import(config: &str, dropped: &[String]) -> crate::Result<(Plan, Vec<String>)
     let foreign = ForeignContainer::parse("vzdump-lxc-105-2026_01_01.tar.zst", config, dropped)?;
     assert_eq!(foreign.summary.vmid, Some(105));
     let options = json!({"storage": "local", "nets": [{"from": "net0", "to": "vmbr0"}]});
-    let (plan, mut differences) =
+    let (plan, mut differences, _) =
         foreign.plan(&STRICT, &VmId::for_container(1), &from_value(options).unwrap())?;
     differences.retain(|difference| difference.needs_consent);
     Ok((plan, differences.into_iter().map(|difference| difference.item).collect()))
@@ -63,7 +63,7 @@ fn advice_for_a_directory_keeps_it_read_only_and_in_one_word() {
     let config = "hostname: a\nmp0: /srv/my photos,mp=/photos,ro=1\nmp1: /srv/a,mp=/a\n";
     let foreign = ForeignContainer::parse("a.tar", config, &[]).unwrap();
     let options = from_value(json!({"storage": "local"})).unwrap();
-    let (_, differences) = foreign.plan(&STRICT, &VmId::for_container(1), &options).unwrap();
+    let (_, differences, _) = foreign.plan(&STRICT, &VmId::for_container(1), &options).unwrap();
     let text = json!(differences).to_string();
     assert!(text.contains("--add-mount '/srv/my photos:/photos:ro'`"), "{text}");
     assert!(text.contains("--add-mount /srv/a:/a`"), "{text}");

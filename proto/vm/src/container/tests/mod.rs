@@ -64,7 +64,7 @@ impl ContainerHost for TestHost {
         if name != "vmbr0" {
             fail!(NotFound, "no bridge {name}");
         }
-        Ok(Bridge { mtu: 1500, is_vlan_aware: true })
+        Ok(Bridge { mtu: 1500, is_vlan_aware: true, is_vnet: name == "vnet" })
     }
 
     fn location(&self, storage: &str) -> Result<Location> {

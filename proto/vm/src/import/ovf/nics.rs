@@ -46,6 +46,7 @@ fn parse_nic(
         tag: None,
         mac: mac.or(child_text(item, "Address")).and_then(parse_mac),
         disconnected: cable.or(child_text(item, "AutomaticAllocation")) == Some("false"),
+        firewall: false,
     };
     let model = match model {
         Some(model) => to_model(&model.to_ascii_lowercase()),

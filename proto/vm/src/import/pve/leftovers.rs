@@ -8,8 +8,6 @@ use wildmatch::WildMatch;
 
 use super::Translation;
 
-pub(super) const NO_FIREWALL: &str =
-    "peerage has no firewall for VMs, so all traffic reaches the guest";
 pub(super) const NO_EQUIVALENT: &str = "peerage has no equivalent, and the guest may notice that";
 pub(super) const OTHER_DISK_ID: &str = "the guest may not find a drive under its former name";
 pub(super) const UNUSED: &str = "the VM did not use this, so it is left out";
@@ -109,7 +107,6 @@ const PROPERTY_RULES: Rules = &[
         ],
         Loss::Nothing,
     ),
-    (&["firewall=*"], Loss::Visible(NO_FIREWALL)),
     (&["ro=*", "snapshot=*"], Loss::Visible("the guest can change this disk permanently")),
     (&["serial=*", "wwn=*", "vendor=*", "product=*"], Loss::Visible(OTHER_DISK_ID)),
     (&["rate=*", "mbps*", "bps*", "iops*"], NO_LIMIT),

@@ -14,7 +14,7 @@ mod platform;
 use std::collections::BTreeMap;
 
 use peerage_guest::vm::import::pve_config::{Properties, PveConfig, parse_flag};
-use peerage_guest::vm::{Difference, printable};
+use peerage_guest::vm::printable;
 
 use self::layout::Chipset;
 pub(crate) use self::platform::parse_version;
@@ -34,8 +34,8 @@ pub struct PveSource {
     pub file_name: String,
     /// The text of the configuration.
     pub config: String,
-    /// Whether it comes with firewall rules.
-    pub has_firewall: bool,
+    /// The text of its `.fw` file. It is empty if there is none, and `None` if that is unknown.
+    pub firewall: Option<String>,
     /// The size in bytes of each volume that comes with it, by its key.
     pub sizes: BTreeMap<String, u64>,
 }
@@ -72,9 +72,7 @@ pub fn translate(source: &PveSource, dropped: &[String]) -> Result<ForeignVm> {
     vm.summary.vmid = vmid;
     vm.summary.uuid = config.uuid();
     vm.summary.obstacles = config.obstacles();
-    if source.has_firewall {
-        vm.note(Difference::visible("firewall", "", leftovers::NO_FIREWALL));
-    }
+    vm.firewall.text.clone_from(&source.firewall);
 
     let mut translation = Translation {
         config,

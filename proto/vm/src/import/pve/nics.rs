@@ -55,6 +55,7 @@ impl Translation {
                 tag: card.take("tag").map(|tag| parse_number(&key, &tag)).transpose()?,
                 mac,
                 disconnected: card.take_flag("link_down") == Some(true),
+                firewall: card.take_flag("firewall") == Some(true),
             };
 
             // Both apply only to VirtIO. The MTU 1 stands for that of the bridge.
