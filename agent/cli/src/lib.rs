@@ -221,7 +221,12 @@ pub enum Command {
     Config(host::config::ConfigCommand),
     /// Manage bridges, bonds, VLANs and the zones, vnets and subnets of guests
     #[command(subcommand)]
-    Network(objects::ObjectCommand),
+    Network(guests::firewall::forward::NetworkCommand),
+    /// Filter the traffic of guests
+    ///
+    /// `peerage guest set GUEST --firewall true` turns it on. See `peerage guide firewall`.
+    #[command(subcommand)]
+    Firewall(guests::firewall::FirewallCommand),
     /// Manage where notifications are sent, and which ones
     #[command(subcommand)]
     Notification(objects::NotificationCommand),
@@ -336,7 +341,10 @@ pub async fn run_command(command: Command, client: Client, console: &mut Console
     let client = &client;
     let outcome = match command {
         Command::Network(command) => {
-            objects::run_object_command(objects::NETWORK, command, client, console).await
+            guests::firewall::forward::run_network_command(command, client, console).await
+        }
+        Command::Firewall(command) => {
+            guests::firewall::run_firewall_command(command, client, console).await
         }
         Command::Notification(command) => {
             objects::run_notification_command(command, client, console).await

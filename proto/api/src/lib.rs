@@ -21,6 +21,8 @@ mod deserializers;
 pub mod duplex;
 pub mod encoding;
 pub mod error;
+pub mod firewall;
+pub mod forwards;
 pub mod guests;
 pub mod host;
 pub mod monitor;

@@ -10,6 +10,7 @@ mod batch;
 pub(crate) mod devices;
 mod engine_actions;
 pub(crate) mod failover;
+pub(crate) mod firewall;
 pub(super) mod guest;
 mod health;
 pub(super) mod list;

@@ -16,7 +16,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
         "Nodes and guests",
         &["node", "guest", "pool", "image", "archive", "device", "tree", "top", "links", "who-has"],
     ),
-    ("Settings", &["storage", "network", "notification", "settings"]),
+    ("Settings", &["storage", "network", "firewall", "notification", "settings"]),
     (
         "Maintenance",
         &["updates", "rollout", "failover", "backup", "backup-schedule", "recovery-kit", "restore"],

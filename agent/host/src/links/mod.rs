@@ -10,6 +10,7 @@ mod guests;
 mod interfaces;
 mod names;
 mod netlink;
+mod sockets;
 
 use std::future::pending;
 use std::io;
@@ -31,6 +32,7 @@ use crate::clock::Clock;
 pub use devices::{Device, learned_macs, list_devices};
 pub use interfaces::{HostAddress, default_route_addresses, host_addresses, host_network};
 pub use names::warn_unresolved_names;
+pub use sockets::listening_addresses;
 
 use netlink::AddressChanges;
 

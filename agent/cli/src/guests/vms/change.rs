@@ -123,6 +123,15 @@ pub struct SetArgs {
     /// The NFS 4 storage for the lease of a VM that fails over from a replica [default: the only one]
     #[arg(long, value_name = "ID")]
     lease_storage: Option<String>,
+    /// Whether its firewall drops all that comes in and that no rule allows; see `peerage firewall`
+    #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    firewall: Option<bool>,
+    /// Whether it is kept from using the addresses of others while its firewall is off
+    #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    anti_spoofing: Option<bool>,
+    /// Whether it may send from any address, and serve DHCP and router advertisements
+    #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    router: Option<bool>,
     /// Whether it and its disks are protected from removal
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
     protection: Option<bool>,
@@ -190,6 +199,9 @@ pub(super) async fn change_vm(args: SetArgs, client: &Client, console: &mut Cons
         remove_cds: args.remove_cd,
         boot: args.boot,
         onboot: args.onboot,
+        firewall: args.firewall,
+        anti_spoofing: args.anti_spoofing,
+        router: args.router,
         protection: args.protection,
         store_secrets: args.store_secrets,
         template: args.template,

@@ -72,6 +72,7 @@ fn add_container_rows(table: &mut Table, vm: &VmDetails, container: &ContainerDe
         table.add_field("root", &format!("user ID {uid} on the host"));
     }
     add_startup_rows(table, vm);
+    table.add_field("firewall", &vm.firewall.to_string());
     table.add_field("protection", &vm.protection.to_string());
     table.add_field("template", &vm.template.to_string());
     if let Some(settings) = &vm.cloud_init {
@@ -128,6 +129,7 @@ fn add_vm_rows(table: &mut Table, vm: &VmDetails) {
         table.add_field("max-replica-age", &Span::seconds(replica.max_age_s.into()).to_string());
         table.add_field("lease-storage", &replica.lease_storage);
     }
+    table.add_field("firewall", &vm.firewall.to_string());
     table.add_field("protection", &vm.protection.to_string());
     let secrets = if vm.store_secrets { "also on the storage" } else { "only on the host" };
     table.add_field("secrets", secrets);

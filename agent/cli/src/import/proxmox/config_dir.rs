@@ -15,7 +15,7 @@ use crate::import::report::{Outcome, Report};
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// A directory with none of these is not Proxmox VE's.
-const KNOWN_ENTRIES: [&str; 9] = [
+const KNOWN_ENTRIES: [&str; 10] = [
     "domains.cfg",
     "storage.cfg",
     "datacenter.cfg",
@@ -23,6 +23,7 @@ const KNOWN_ENTRIES: [&str; 9] = [
     "notifications.cfg",
     "status.cfg",
     "jobs.cfg",
+    "firewall",
     "priv/acme/plugins.cfg",
     "sdn",
 ];
@@ -33,8 +34,10 @@ const UNSUPPORTED_FILES: &[(&str, &str)] = &[
         "vzdump.cron",
         "only the backup jobs in jobs.cfg are imported; Proxmox VE keeps running these",
     ),
-    ("firewall/", "peerage does not manage the firewall"),
-    ("sdn/firewall/", "peerage does not manage the firewall"),
+    (
+        "sdn/firewall/",
+        "peerage filters each guest, and not a whole vnet: see `peerage guide firewall`",
+    ),
     (
         "ha/resources.cfg",
         "peerage has no high availability; Proxmox VE keeps managing these guests",
@@ -148,7 +151,7 @@ impl ConfigDir {
                 report.skip(&config, why);
             }
             if self.has_content(&firewall) {
-                report.skip(&firewall, "peerage does not manage the firewall");
+                report.skip(&firewall, "it filters the host, and peerage filters only guests");
             }
         }
         if self.list("priv/acme").iter().any(|name| name != "plugins.cfg") {

@@ -113,11 +113,21 @@ pub(crate) fn read_local_vm(
     let dir = ConfigDir(root.or(path.parent()).unwrap_or(path).into());
     let storages = Storages::read(&dir);
     let file_name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let has_firewall =
-        config.vmid(&file_name).is_some_and(|vmid| dir.has_content(&format!("firewall/{vmid}.fw")));
+    let mut firewall = root.map(|_| String::new());
+    for place in ["firewall/", ""] {
+        let Some(name) = config.vmid(&file_name).map(|vmid| format!("{place}{vmid}.fw")) else {
+            break;
+        };
+        if dir.0.join(&name).exists() {
+            firewall = Some(
+                dir.read(&name)
+                    .map_err(|error| usage_error(format!("cannot read {name}: {error}")))?,
+            );
+        }
+    }
 
     let other_node = node_of(path).filter(|owner| !owner.eq_ignore_ascii_case(node));
-    let mut vm = LocalVm { file_name, config: text, has_firewall, ..LocalVm::default() };
+    let mut vm = LocalVm { file_name, config: text, firewall, ..LocalVm::default() };
     for (key, volume) in volumes.into_iter().filter(|(key, _)| !dropped.contains(key)) {
         let found = match named.iter().rfind(|(other, _)| *other == key) {
             Some((_, given)) => std::path::absolute(given).ok(),

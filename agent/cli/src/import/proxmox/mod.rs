@@ -5,6 +5,7 @@ mod acme;
 mod config_dir;
 mod datacenter;
 mod domains;
+mod firewall;
 mod guests;
 mod jobs;
 mod local_vm;
@@ -98,6 +99,7 @@ async fn import_items(
     access::import_access(&users, &inventory, client, history, report).await?;
     domains::import_realms(dir, &users, client, report).await?;
     jobs::import_jobs(dir, &users, &inventory, client, report).await?;
+    firewall::import_firewall(dir, client, history, report).await?;
     dir.report_unsupported_files(report);
     Ok(())
 }

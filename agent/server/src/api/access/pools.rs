@@ -9,6 +9,7 @@ use peerage_api::guests::backups::JobFilter;
 use peerage_api::{ApiResult, AtField as _};
 use peerage_backups::jobs::BackupJob;
 use peerage_backups::replication::ReplicationJob;
+use peerage_firewall::{Peer, Rule, Scope};
 use peerage_node::replica::Edits;
 use peerage_types::id::PoolId;
 
@@ -72,6 +73,7 @@ impl Serve<RemovePool> for Agent {
             let pool = find_pool(tx.policy, &requester, &request.pool, MODIFY)?;
             let mut edits = revoke_edits(tx, &requester, pool)?;
             check_no_job(tx, pool)?;
+            check_no_firewall_rule(tx, pool)?;
 
             let ended = u32::try_from(edits.len()).unwrap_or(u32::MAX);
             edits.push(pool.remove_edit(tx.audit_stamp));
@@ -99,6 +101,23 @@ pub(super) fn find_pool<'p>(
     let pool = policy.access.pools().named(name).ok_or_else(|| not_found_error("pool", name))?;
     authorize(policy, caller, privilege.on(Resource::Path(&pool.path())))?;
     Ok(pool)
+}
+
+/// Without its pool, a rule of the Data Center would stop dropping anything for those guests.
+fn check_no_firewall_rule(tx: &AccessTxContext<'_>, pool: &Pool) -> ApiResult<()> {
+    let named = Peer::Pool(pool.id.to_string());
+    if Scope::DataCenter
+        .read(tx.replica)
+        .iter()
+        .flat_map(Rule::references)
+        .any(|peer| *peer == named)
+    {
+        let message =
+            format!("a firewall rule of the Data Center names the pool {}", pool.name.shown);
+        return Err(refused_error(message)
+            .hint("find it with `peerage firewall show`, and remove it first"));
+    }
+    Ok(())
 }
 
 /// Returns the edits that revoke the grants on a pool, if the caller may end all that applies through

@@ -54,7 +54,7 @@ impl Agent {
         Ok(Tagged { name: format!("{}/{guest}", self.node_name(&id)), tags })
     }
 
-    pub(super) fn node_name(&self, node: &NodeId) -> String {
+    pub(in crate::api) fn node_name(&self, node: &NodeId) -> String {
         self.sign_in.rights().policy().roster.name_of(node)
     }
 
@@ -101,7 +101,7 @@ impl Agent {
                 let hint = if tag.starts_with(VMID_TAG_PREFIX) {
                     "the backup jobs from Proxmox VE select their VMs by this tag"
                 } else {
-                    "this is configured by `registered-tags` and `user-tag-access` in `options`"
+                    "a firewall rule names it, or `registered-tags` or `user-tag-access` in `options` reserves it"
                 };
                 return Err(ApiError::new(ErrorCode::Forbidden, message).hint(hint));
             }

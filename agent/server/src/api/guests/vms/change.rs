@@ -19,6 +19,9 @@ use crate::api::{Agent, Serve, Target, VisibilityFilter};
 impl Serve<ChangeVm> for Agent {
     async fn serve(&self, caller: &Caller, request: ChangeVm) -> ApiResult<VmTask> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
+            if request.changes.changes_firewall() {
+                self.check_has_firewall(other.id)?;
+            }
             let request = ChangeVm { node: other.id.to_string(), ..request };
             return self.ask(caller, other, &request).await;
         }
@@ -155,6 +158,11 @@ fn authorize_changes(
     }
     if !request.changes.add_devices.is_empty() || !request.changes.add_mounts.is_empty() {
         visibility.authorize_passthrough(node, request.uuid.as_str())?;
+    }
+    // Either lets the guest pass for those of other teams.
+    let switches = request.changes.applied_to(vm.firewall);
+    if (switches.router && !vm.firewall.router) || request.changes.anti_spoofing == Some(false) {
+        visibility.authorize(Privilege::DataCenterModify.on(Resource::Root))?;
     }
     // A new login gives root in the guest, as the console does.
     if request.changes.changes_login() {

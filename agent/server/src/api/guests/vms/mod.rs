@@ -8,6 +8,7 @@ mod change;
 mod cloud_init;
 mod create;
 mod failover;
+mod firewall;
 mod health;
 mod import;
 mod mac_addresses;

@@ -154,7 +154,7 @@ impl Agent {
             None => options.storage = Some(planner.choose_default_storage(None).await?),
         }
         let chosen_networks = resolve_networks(&planner, &vm, &mut options).await?;
-        let Identity { id, inheritance, may_inherit_backups, differences, notes } =
+        let Identity { id, mut inheritance, may_inherit_backups, differences, notes } =
             self.check_identity(caller, &source, &vm, &options).await?;
 
         // A dry run yields the plan. The differences that only the agent knows of are added to it.
@@ -173,6 +173,7 @@ impl Agent {
             plan.differences.retain(|difference| !is_uuid_consent(difference));
         }
         plan.differences.extend(chosen_networks.into_iter().chain(differences));
+        inheritance.firewall = self.complete_imported_rules(&mut plan).await?;
         plan.differences.sort_by_key(|difference| !difference.needs_consent);
 
         let mut warnings = Vec::new();

@@ -13,6 +13,7 @@ use peerage_api::guests::vms::vm_resource;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
 
+pub(super) use self::policy::check_is_owner;
 use super::AUDIT;
 use crate::api::agent::run_to_completion;
 use crate::api::{Agent, Serve, Target};

@@ -53,7 +53,7 @@ impl Serve<SetReplication> for Agent {
 
         self.commit_with_result(caller, move |replica, visibility| {
             let roster = &visibility.policy.roster;
-            check_is_owner(replica, visibility, &guest, owner, &uuid)?;
+            check_is_owner(replica, visibility, Privilege::GuestMigrate, &guest, owner, &uuid)?;
             let mut old = ReplicationPolicy::of_guest(replica, uuid.as_str())
                 .or_else(|| Some(selecting_job(replica, visibility, &guest)?.1.policy));
             if let Some(old) = &mut old {
@@ -99,7 +99,7 @@ impl Serve<StopReplication> for Agent {
         let guest = self.find_vm_on(caller, owner, &uuid).await?;
 
         self.commit_with_result(caller, move |replica, visibility| {
-            check_is_owner(replica, visibility, &guest, owner, &uuid)?;
+            check_is_owner(replica, visibility, Privilege::GuestMigrate, &guest, owner, &uuid)?;
             let name = &guest.name;
             let has_policy = ReplicationPolicy::of_guest(replica, uuid.as_str()).is_some();
             let message = match selecting_job(replica, visibility, &guest) {
@@ -159,7 +159,7 @@ impl Agent {
     }
 
     /// Commits the edits that `decide` returns, and returns its other result.
-    pub(super) async fn commit_with_result<T: Send + 'static>(
+    pub(in crate::api::guests::vms) async fn commit_with_result<T: Send + 'static>(
         &self,
         caller: &Caller,
         decide: impl FnOnce(&Replica, &VisibilityFilter) -> ApiResult<(T, Edits)> + Send + 'static,
@@ -185,7 +185,12 @@ impl Agent {
     }
 
     /// Finds a guest that the caller may see in the last known inventory of a node.
-    async fn find_vm_on(&self, caller: &Caller, node: NodeId, uuid: &VmId) -> ApiResult<Guest> {
+    pub(in crate::api::guests::vms) async fn find_vm_on(
+        &self,
+        caller: &Caller,
+        node: NodeId,
+        uuid: &VmId,
+    ) -> ApiResult<Guest> {
         // The guest may just have been created.
         self.guests.refresh(node);
         let target = Target::of_guests(&format!("node:{node}"))?;
@@ -269,9 +274,10 @@ fn check_storage(
 }
 
 /// Checks that `guest` stands for its UUID, since a policy applies to that UUID on every node.
-fn check_is_owner(
+pub(in crate::api::guests::vms) fn check_is_owner(
     replica: &Replica,
     visibility: &VisibilityFilter,
+    privilege: Privilege,
     guest: &Guest,
     owner: NodeId,
     uuid: &VmId,
@@ -285,8 +291,7 @@ fn check_is_owner(
     }
     for node in vm_index::nodes_of(replica, uuid.as_str()) {
         if visibility.policy.roster.is_current(&node) && !stale.contains(&node) {
-            visibility
-                .authorize(Privilege::GuestMigrate.on(vm_resource(&node.to_string(), uuid)))?;
+            visibility.authorize(privilege.on(vm_resource(&node.to_string(), uuid)))?;
         }
     }
     Ok(())
