@@ -27,6 +27,8 @@ const COMMANDS: &[(&str, Destination)] = {
     use Destination::{Below, GuestButton, GuestTab, Section};
     &[
         ("failover", Section(Page::Failover)),
+        ("firewall", Section(Page::Firewall)),
+        ("network forward", Section(Page::Firewall)),
         ("guest list", Section(Page::Guests)),
         ("guest backup status", Section(Page::Backup)),
         ("guest backup-job", Section(Page::Backup)),

@@ -11,6 +11,7 @@ use peerage_api::certs::ListCerts;
 use peerage_api::cluster::links::ListReach;
 use peerage_api::cluster::members::{ListMembers, MemberState};
 use peerage_api::cluster_backups::schedule::GetBackupSchedule;
+use peerage_api::firewall::GetFirewall;
 use peerage_api::guests::failover::GetFailover;
 use peerage_api::guests::replication::GetReplication;
 use peerage_api::guests::snapshots::SNAPSHOT_ENGINES;
@@ -43,6 +44,7 @@ pub(super) enum Page {
     Options,
     Storage,
     Network,
+    Firewall,
     Permissions,
     Certs,
     Notifications,
@@ -71,6 +73,7 @@ const MENU: [&[(Page, Icon)]; 3] = [
         (Page::Options, Icon::OPTIONS),
         (Page::Storage, Icon::STORAGE),
         (Page::Network, Icon::NETWORK),
+        (Page::Firewall, Icon::FIREWALL),
         (Page::Backup, Icon::BACKUP),
         (Page::Replication, Icon::REPLICATION),
         (Page::Permissions, Icon::PERMISSIONS),
@@ -103,6 +106,7 @@ impl Page {
             Self::Options => "/options",
             Self::Storage => "/storage",
             Self::Network => "/network",
+            Self::Firewall => "/firewall",
             Self::Permissions => "/permissions",
             Self::Certs => "/certs",
             Self::Notifications => "/notifications",
@@ -137,6 +141,7 @@ impl Page {
             Self::Files => labels.files,
             Self::Backup => language.messages().settings.backup,
             Self::Replication => language.messages().replication.title,
+            Self::Firewall => language.messages().firewall.title,
             Self::Updates => language.messages().updates.updates,
             Self::Tasks => language.messages().tasks.tasks,
             Self::Events => labels.events,
@@ -181,6 +186,7 @@ impl Page {
             Self::Files => "using-settings",
             Self::Backup => "backup",
             Self::Replication => "replication",
+            Self::Firewall => "firewall",
             Self::Updates => "updates",
             Self::Tasks => "tasks-and-logs",
             Self::Events | Self::Metrics => "monitoring",
@@ -230,6 +236,7 @@ impl View {
             Page::Guests | Page::Pools => GetTree::PRIVILEGE,
             Page::Failover => GetFailover::PRIVILEGE,
             Page::Replication => GetReplication::PRIVILEGE,
+            Page::Firewall => GetFirewall::PRIVILEGE,
             Page::Certs => ListCerts::PRIVILEGE,
             Page::Reachability => ListReach::PRIVILEGE,
             Page::Updates => ListUpdates::PRIVILEGE,
@@ -309,7 +316,7 @@ impl View {
         self.render_menu(self.messages().guests.guest, &guest.name, &[entries])
     }
 
-    pub(super) fn guest_tabs(&self, guest: &Guest) -> [Tab; 9] {
+    pub(super) fn guest_tabs(&self, guest: &Guest) -> [Tab; 10] {
         let labels = self.messages();
         let [console, backup, logs, grants] = [
             Privilege::GuestConsole,
@@ -326,6 +333,7 @@ impl View {
             ("snapshots", labels.vm_backups.snapshots, Icon::COPY, snapshots),
             ("backups", labels.vm_backups.backups, Icon::BACKUP, backup && guest.is_manageable()),
             ("replication", labels.replication.title, Icon::REPLICATION, guest.is_manageable()),
+            ("firewall", labels.firewall.title, Icon::FIREWALL, guest.is_manageable()),
             ("logs", labels.tasks.logs, Icon::EVENTS, logs),
             ("tasks", labels.tasks.tasks, Icon::TASKS, self.can_open(Page::Tasks)),
             ("permissions", labels.shell.permissions, Icon::PERMISSIONS, grants),
@@ -374,6 +382,7 @@ impl View {
             }
             Page::Failover => self.notice_messages(NoticeTopic::Failover).count().min(1),
             Page::Replication => self.notice_messages(NoticeTopic::Replication).count().min(1),
+            Page::Firewall => self.notice_messages(NoticeTopic::Firewall).count().min(1),
             Page::Notifications => self.notice_messages(NoticeTopic::Notify).count(),
             Page::Updates => self.notice_messages(NoticeTopic::Rollout).count().min(1),
             _ => BTreeSet::from_iter(paths.filter(|path| Page::listing(path) == Some(page))).len(),

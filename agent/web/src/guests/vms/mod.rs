@@ -1,5 +1,5 @@
 //! Pages for the VMs and containers that peerage manages: Create, Hardware, Clone, Remove,
-//! Snapshots, Backups and Replication.
+//! Snapshots, Backups, Replication and Firewall.
 
 mod backups;
 mod cloud_init;
@@ -12,6 +12,7 @@ mod devices;
 mod edit;
 mod failover;
 mod fields;
+mod firewall;
 mod job;
 mod node_choice;
 mod offers;
@@ -90,6 +91,11 @@ pub(super) fn routes() -> Router<Agent> {
         .route(
             &vm_route("replication"),
             get(replication::show_page).post(replication::change_policy),
+        )
+        .route(&vm_route("firewall"), get(firewall::show_page).post(firewall::change))
+        .route(
+            Page::Firewall.path(),
+            get(firewall::data_center::show_page).post(firewall::data_center::change),
         )
         .route(Page::Replication.path(), get(replication::jobs::show_overview))
         .route(

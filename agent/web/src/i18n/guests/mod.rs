@@ -3,6 +3,7 @@
 pub(crate) mod console;
 pub(crate) mod containers;
 pub(crate) mod failover;
+pub(crate) mod firewall;
 pub(crate) mod images;
 pub(crate) mod migration;
 pub(crate) mod pages;
