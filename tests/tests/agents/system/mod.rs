@@ -8,6 +8,7 @@ mod compromised_node;
 mod dnf;
 mod dns_names;
 mod doctor;
+mod firewall;
 mod guide;
 mod host_users;
 pub(crate) mod hosts;

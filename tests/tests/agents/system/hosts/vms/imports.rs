@@ -12,7 +12,7 @@ use super::site::{console, hardware, prints, refuses, remains, run, vm_site};
 fn vm_is_imported_from_a_vzdump_archive_an_ova_and_a_configuration() {
     let Some(site) = vm_site(1) else { return };
     let host = &site[0];
-    write_vma(host, "net0: virtio=BC:24:11:00:01:00,bridge=vmbr0,firewall=1");
+    write_vma(host, "net0: virtio=BC:24:11:00:01:00,bridge=vmbr0,firewall=1,trunks=2;3");
     fs::write(host.path("/srv/100.conf"), config("")).unwrap();
     fs::write(host.path("/srv/vm.ovf"), samples::OVF).unwrap();
     pack(
@@ -23,7 +23,7 @@ fn vm_is_imported_from_a_vzdump_archive_an_ova_and_a_configuration() {
     );
 
     refuses(host, "peerage guest import /srv/web.vma", "add --net net0=NETWORK");
-    refuses(host, "peerage guest import /srv/web.vma --net vmbr0=backend", "has no firewall");
+    refuses(host, "peerage guest import /srv/web.vma --net vmbr0=backend", "trunks=2;3");
     refuses(host, &format!("{IMPORT} /srv/cut.vma"), "damaged or incomplete");
     assert_eq!(remains(host), "");
 

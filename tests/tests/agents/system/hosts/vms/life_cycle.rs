@@ -42,7 +42,7 @@ pub(super) fn run_life_cycle(from: &Host, host: &Host) {
         (&json!([]), 1),
         "{web}"
     );
-    assert_eq!(web["nets"][0]["mtu"], 1450);
+    assert_eq!(web["nets"][0]["mtu"], 1370);
     prints(host, "cat /mnt/nas1/images/*/*.json", web["id"].as_str().unwrap());
     prints(host, "blkid -p /var/lib/peerage-vms/*.img", " LABEL=\"CIDATA\"");
     let committed = format!("transaction committed vm={}", web["id"].as_str().unwrap());

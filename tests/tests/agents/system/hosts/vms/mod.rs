@@ -7,6 +7,7 @@ mod containers;
 mod crashes;
 mod failover;
 mod failover_site;
+mod firewall;
 mod guards;
 mod import_site;
 mod imports;

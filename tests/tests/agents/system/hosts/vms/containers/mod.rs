@@ -1,5 +1,6 @@
 //! Containers that peerage creates, on real LXD and Incus.
 
+mod firewall;
 mod life_cycle;
 mod long;
 mod site;

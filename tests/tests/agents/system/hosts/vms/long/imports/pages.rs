@@ -14,7 +14,7 @@ fn archive_is_uploaded_imported_and_removed_by_clicking() {
     let host = &site[0];
     write_vma(
         host,
-        "args: <i>x</i>\nusb0: host=1-2\nnet0: virtio=BC:24:11:00:01:00,bridge=vmbr0,firewall=1",
+        "args: <i>x</i>\nusb0: host=1-2\nnet0: virtio=BC:24:11:00:01:00,bridge=vmbr0,trunks=2",
     );
     add_storage(&site, "vault", "true");
     run(
@@ -48,7 +48,7 @@ fn archive_is_uploaded_imported_and_removed_by_clicking() {
             inspect("form");
             browser.fill_input("#vm-drop", "args");
             browser.click("#import button");
-            browser.wait_for_text_within(LATER, "#differences", "firewall=1");
+            browser.wait_for_text_within(LATER, "#differences", "trunks=2");
             browser.wait_for_text("#plan", "bc:24:11:00:01:00");
             inspect("review");
         }
