@@ -28,6 +28,7 @@ topics![
     "storage",
     "images",
     "network",
+    "firewall",
     "bridge",
     "notifications",
     "certificates",
