@@ -26,7 +26,6 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::Vms;
-use super::firewall::SyncDepth;
 
 /// Timeouts for a read and for a dry run. They are shorter than those of the API's clients.
 const READ_TIMEOUT: Duration = Duration::from_secs(8);
@@ -219,7 +218,7 @@ impl Vms {
     ) -> Result<(VmEvents, VmInput), ApiError> {
         let changes_host = !request.is_read_only() && !context.is_dry_run;
         if changes_host && request.may_connect_guest() {
-            Box::pin(self.sync_firewall(SyncDepth::Changes)).await?;
+            Box::pin(self.update_firewall_for(request.guest())).await?;
         }
         let started = self.0.guests.helper().start_vm_worker(request, context).await;
         match &started {

@@ -131,9 +131,7 @@ pub(crate) fn dispatch(
         VmRequest::JudgeBoot(verdict) => {
             verdict::store(&worker.state, &verdict).map(VmOutcome::AwaitingVerdict)
         }
-        VmRequest::Firewall(request) => {
-            firewall::serve(&worker.state, *request).map(VmOutcome::Firewall)
-        }
+        VmRequest::Firewall(request) => firewall::serve(worker, *request).map(VmOutcome::Firewall),
         VmRequest::CheckDisks(location) => {
             observe::check_disks(worker, &location).map(VmOutcome::DiskFaults)
         }

@@ -40,11 +40,11 @@ pub struct ListedForward {
     pub protocol: Transport,
     /// The node's port.
     pub port: u16,
-    /// The guest's name, or its UUID if the caller may not see it.
+    /// The guest's name. It is empty if the caller may not see the guest.
     pub guest: String,
     /// The guest's port.
     pub guest_port: u16,
-    /// The guest's address, if it has one on a vnet.
+    /// The guest's address, if it has one on a vnet, and the caller may see the guest.
     pub address: Option<Ipv4Addr>,
     /// What the node's kernel has.
     pub state: ForwardState,

@@ -56,7 +56,7 @@ impl Policy {
             if let Some(uuid) = &subject.guest
                 && decisions.iter().all(Decision::allows)
             {
-                let reason = self.decide(uuid, subject.switches, direction, peer, ports);
+                let reason = self.decide(uuid, subject, direction, peer, ports);
                 decisions.push(Decision { direction, reason });
             }
         }
@@ -66,7 +66,7 @@ impl Policy {
     fn decide(
         &self,
         uuid: &str,
-        switches: Switches,
+        subject: &Endpoint,
         direction: Direction,
         peer: &Endpoint,
         ports: Ports,
@@ -75,8 +75,8 @@ impl Policy {
         if essential.any(|range| Ports { protocol: ICMPV6, range: Some(*range) }.contains(ports)) {
             return Reason::Essential;
         }
-        let card = self.card_towards(uuid, peer);
-        let found = self.effective_rules(uuid, switches).into_iter().find(|effective| {
+        let card = self.card_towards(uuid, subject.address, peer);
+        let found = self.effective_rules(uuid, subject.switches).into_iter().find(|effective| {
             let rule = &effective.rule;
             rule.direction == direction
                 && rule.net.is_none_or(|net| Some(net) == card)
@@ -85,12 +85,16 @@ impl Policy {
         found.map_or(Reason::NoRule, |rule| Reason::Rule(rule.into()))
     }
 
-    /// Returns the card that shares a network with the peer, or else the first one.
-    fn card_towards(&self, uuid: &str, peer: &Endpoint) -> Option<u8> {
+    /// Returns the card on the subnet of `address`, or the one beside the peer, or else the first one.
+    fn card_towards(&self, uuid: &str, address: Option<IpAddr>, peer: &Endpoint) -> Option<u8> {
         let cards = &self.guests.get(uuid)?.networks;
+        let networks = &self.ownership.networks;
+        let addressed = cards
+            .iter()
+            .find(|(_, network)| address.is_some_and(|ip| networks.has_address(network, ip)));
         let shared = self.networks_of(peer.guest.as_deref().unwrap_or_default());
         let beside = cards.iter().find(|(_, network)| shared.contains(network.as_str()));
-        beside.or(cards.first()).map(|(index, _)| *index)
+        addressed.or(beside).or(cards.first()).map(|(index, _)| *index)
     }
 
     fn matches(&self, rule: &Rule, subject: &str, peer: &Endpoint, ports: Ports) -> bool {

@@ -30,7 +30,7 @@ pub use policy::{EffectiveRule, Member, Origin, Policy};
 pub use protocol::{
     DropReason, FirewallReport, FirewallRequest, GuestCounters, LocalCard, LocalGuest, RecentDrop,
 };
-pub use rule::{Action, Direction, Name, Peer, Rule, parse_card, parse_network};
+pub use rule::{Action, Direction, Name, Peer, Rule, network_text, parse_card, parse_network};
 pub use service::{Ports, Service, built_in_services, parse_services};
 pub use settings::{
     DefinitionKind, List, RECORDS, RuleChange, Scope, Settings, removed_guest_edits, restore_edits,

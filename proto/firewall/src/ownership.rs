@@ -2,7 +2,7 @@
 //!
 //! An address belongs to a network, so isolated networks can reuse it. Within a network the first claim
 //! wins. The exception is a stopped guest, whose fixed addresses pass to a running guest of the same pool
-//! that has them too, as its restored copy does.
+//! that has them too, as its restored copy does, and whose observed addresses pass to any running guest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -41,19 +41,31 @@ impl Networks {
     }
 
     /// Returns the other vnets' subnets, to which a packet from this network could be routed.
-    fn foreign_subnets(&self, network: &str) -> impl Iterator<Item = (&String, &IpNet)> {
-        let has_subnets = self.vnets.get(network).is_some_and(|subnets| !subnets.is_empty());
-        let others = self.vnets.iter().filter(move |(name, _)| has_subnets && *name != network);
-        others.flat_map(|(name, subnets)| subnets.iter().map(move |subnet| (name, subnet)))
+    fn foreign_subnets(&self, network: &str) -> impl Iterator<Item = &IpNet> {
+        let own = self.vnets.get(network).map(Vec::as_slice).unwrap_or_default();
+        // Vnets on different nodes can have the same subnet.
+        self.vnets.values().flatten().filter(move |subnet| {
+            !own.is_empty() && !own.iter().any(|own| own.contains(*subnet) || subnet.contains(own))
+        })
     }
 
-    fn permits(&self, claims: &AddressClaims, address: IpAddr) -> bool {
-        let networks = Vec::from_iter(claims.networks.iter().map(|(_, network)| network));
-        networks.iter().all(|network| {
-            let mut foreign = self.foreign_subnets(network);
-            !foreign.any(|(vnet, subnet)| subnet.contains(&address) && !networks.contains(&vnet))
+    /// Returns whether an address is in a subnet of a vnet.
+    pub fn has_address(&self, network: &str, address: IpAddr) -> bool {
+        self.vnets.get(network).into_iter().flatten().any(|subnet| subnet.contains(&address))
+    }
+
+    /// Returns those networks of a guest on which it can claim an address.
+    fn claimable<'c>(&self, claims: &'c AddressClaims, address: IpAddr) -> Vec<&'c str> {
+        let mut networks =
+            Vec::from_iter(claims.networks.iter().map(|(_, network)| network.as_str()));
+        if networks.iter().any(|network| self.has_address(network, address)) {
+            networks.retain(|network| self.has_address(network, address));
+        }
+        networks.retain(|network| {
+            !self.foreign_subnets(network).any(|subnet| subnet.contains(&address))
                 && !self.reserved(network).any(|reserved| reserved == address)
-        })
+        });
+        networks
     }
 }
 
@@ -80,10 +92,7 @@ impl Ownership {
         let mut contests = BTreeMap::<(&str, IpAddr), Vec<(Claimant<'_>, Claim)>>::new();
         for claimant @ (_, _, claims) in claimants {
             for (address, claim) in &claims.addresses {
-                if !networks.permits(claims, *address) {
-                    continue;
-                }
-                for (_, network) in &claims.networks {
+                for network in networks.claimable(claims, *address) {
                     contests.entry((network, *address)).or_default().push((*claimant, *claim));
                 }
             }
@@ -101,11 +110,11 @@ impl Ownership {
         self.holders.get(network)?.get(&address)?.as_deref()
     }
 
-    /// Returns the addresses that a guest has on all of its networks.
+    /// Returns the addresses that a guest has on any of its networks.
     pub fn addresses_of(&self, uuid: &str, claims: &AddressClaims) -> Vec<IpAddr> {
         let mut addresses = Vec::from_iter(claims.addresses.keys().copied());
         addresses.retain(|address| {
-            claims.networks.iter().all(|(_, network)| self.holder(network, *address) == Some(uuid))
+            claims.networks.iter().any(|(_, network)| self.holder(network, *address) == Some(uuid))
         });
         addresses
     }
@@ -114,7 +123,7 @@ impl Ownership {
     pub(crate) fn taken(&self, network: &str) -> Vec<IpNet> {
         let claimed = self.holders.get(network).into_iter().flat_map(BTreeMap::keys).copied();
         let singles = claimed.chain(self.networks.reserved(network)).map(IpNet::from);
-        singles.chain(self.networks.foreign_subnets(network).map(|(_, subnet)| *subnet)).collect()
+        singles.chain(self.networks.foreign_subnets(network).copied()).collect()
     }
 
     /// Returns whether another guest, or a gateway, has an address on a network.
@@ -133,8 +142,11 @@ fn winner(contest: &[(Claimant<'_>, Claim)]) -> Option<String> {
     let successors = contest.iter().filter(|((_, other_pool, other), other_claim)| {
         !claims.is_running
             && other.is_running
-            && other_pool == pool
-            && other_claim.kind == ClaimKind::Fixed
+            && match other_claim.kind {
+                ClaimKind::Gateway => false,
+                _ if claim.kind == ClaimKind::Observed => true,
+                kind => kind == ClaimKind::Fixed && other_pool == pool,
+            }
     });
     let successor = successors.min_by_key(|((uuid, ..), claim)| (claim.since_ms, *uuid));
     Some(successor.map_or(*uuid, |((uuid, ..), _)| uuid).to_owned())

@@ -39,6 +39,9 @@ pub struct Member {
     pub networks: Vec<(u8, String)>,
     /// The addresses that it holds.
     pub addresses: Vec<IpAddr>,
+    /// Its options, which are newer than those in a backup or a replica.
+    #[serde(default)]
+    pub switches: Switches,
 }
 
 /// Where a rule of a guest comes from.
@@ -156,6 +159,26 @@ impl Policy {
                 guest.tags.contains(tag) && guest.possible_pools == self.pools_of(subject)
             }
         }
+    }
+
+    /// Returns the guests, tags and pools from which rules drop connections.
+    pub(crate) fn dropped_sources(&self) -> BTreeSet<&Peer> {
+        let rules = self.settings.lists().flat_map(|(_, list)| &list.entries);
+        let drops =
+            rules.filter(|rule| (rule.action, rule.direction) == (Action::Drop, Direction::In));
+        let peers = drops.flat_map(|rule| &rule.peers);
+        peers.filter(|peer| matches!(peer, Peer::Guest(_) | Peer::Tag(_) | Peer::Pool(_))).collect()
+    }
+
+    /// Returns the tags of a guest by which the Data Center's rules drop its traffic.
+    pub fn restricting_tags(&self, uuid: &str) -> Vec<String> {
+        let entries = self.settings.rules.entries.iter().flat_map(|entry| self.expand(entry));
+        let drops = Vec::from_iter(entries.filter(|rule| rule.action == Action::Drop));
+        let mut tags = self.guests.get(uuid).map(|guest| guest.tags.clone()).unwrap_or_default();
+        tags.retain(|tag| {
+            drops.iter().flat_map(Rule::references).any(|peer| *peer == Peer::Tag(tag.clone()))
+        });
+        tags
     }
 
     pub(crate) fn pools_of(&self, uuid: &str) -> BTreeSet<String> {

@@ -96,7 +96,7 @@ pub fn parse_card(text: &str) -> Result<u8, FirewallError> {
 }
 
 /// Formats a network, and a single address without its prefix.
-pub(crate) fn network_text(network: &IpNet) -> String {
+pub fn network_text(network: &IpNet) -> String {
     let is_single = network.prefix_len() == network.max_prefix_len();
     if is_single { network.addr().to_string() } else { network.to_string() }
 }

@@ -62,6 +62,11 @@ impl Ports {
         self.protocol == other.protocol && includes_range
     }
 
+    /// Returns whether it has more than one port.
+    pub fn has_several(self) -> bool {
+        self.range.map_or(matches!(self.protocol, TCP | UDP | SCTP), |(first, last)| first != last)
+    }
+
     /// Returns what one connection of it could use, unless it does not exist in that version of IP.
     pub fn sample(self, is_ipv4: bool) -> Option<Self> {
         let first = match (self.protocol, self.range) {

@@ -473,11 +473,22 @@ fn read_rules(document: &Document) -> List<Rule> {
     }
     for value in document.siblings(FIELD).filter_map(|change| change.set.get(FIELD)) {
         let other = Stored::<Vec<Rule>>::deserialize(value).map(|stored| stored.entries);
-        for (index, rule) in other.unwrap_or_default().into_iter().enumerate() {
-            if rule.action == Action::Drop && index_of(&list.entries, &rule.id()).is_none() {
-                list.entries.insert(index.min(list.entries.len()), rule);
+        merge_drops(&mut list.entries, other.unwrap_or_default());
+    }
+    list
+}
+
+/// Adds the rules of `other` that may drop, each right after the rule that precedes it there.
+pub(crate) fn merge_drops(rules: &mut Vec<Rule>, other: Vec<Rule>) {
+    let mut next = 0;
+    for rule in other {
+        match index_of(rules, &rule.id()) {
+            Some(index) => next = index + 1,
+            None if rule.action == Action::Allow => {}
+            None => {
+                rules.insert(next, rule);
+                next += 1;
             }
         }
     }
-    list
 }

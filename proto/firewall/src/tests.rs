@@ -194,3 +194,104 @@ fn cluster_file_gives_sets_and_groups_and_lists_the_rules_of_hosts() {
     assert_eq!(texts(group), ["allow in http from set:office", "allow out dns to 10.0.0.1"]);
     assert_eq!(cluster.losses[0].line, "IN SSH(ACCEPT)");
 }
+
+fn vnets(subnets: &[(&str, &str)]) -> Networks {
+    let vnets = subnets
+        .iter()
+        .map(|(name, subnet)| (name.to_string(), subnet.parse().into_iter().collect()));
+    Networks { vnets: vnets.collect(), ..Networks::default() }
+}
+
+#[test]
+fn tenants_use_the_same_private_address_beside_a_common_network() {
+    let with_public_card = |private: &str, since_ms| {
+        let mut claims = claims(private, ClaimKind::Fixed, since_ms, true);
+        claims.networks.push((1, "public".to_owned()));
+        claims
+    };
+    let (first, second) = (with_public_card("a", 1), with_public_card("b", 2));
+    let ownership =
+        Ownership::new(Networks::default(), &[("x", None, &first), ("y", None, &second)]);
+    assert_eq!(ownership.addresses_of("y", &second), [ip("10.0.0.5")]);
+
+    // An address in a vnet's subnet is claimed only there.
+    let neighbour = claims("public", ClaimKind::Fixed, 3, true);
+    let ownership = Ownership::new(
+        vnets(&[("a", "10.0.0.0/24")]),
+        &[("x", None, &first), ("z", None, &neighbour)],
+    );
+    assert_eq!(ownership.holder("public", ip("10.0.0.5")), Some("z"));
+}
+
+#[test]
+fn vnets_on_different_nodes_can_have_the_same_subnet() {
+    let own = claims("nat1", ClaimKind::Fixed, 1, true);
+    let ownership = Ownership::new(
+        vnets(&[("nat1", "10.0.0.0/24"), ("nat2", "10.0.0.0/24")]),
+        &[("a", None, &own)],
+    );
+    assert_eq!(ownership.addresses_of("a", &own), [ip("10.0.0.5")]);
+    assert_eq!(ownership.taken("nat1").len(), 1);
+}
+
+#[test]
+fn lease_of_a_stopped_guest_passes_to_the_next_one() {
+    let (stopped, next) =
+        (claims("lan", ClaimKind::Observed, 1, false), claims("lan", ClaimKind::Observed, 2, true));
+    let ownership =
+        Ownership::new(Networks::default(), &[("a", None, &stopped), ("b", Some("pool"), &next)]);
+    assert_eq!(ownership.holder("lan", ip("10.0.0.5")), Some("b"));
+}
+
+#[test]
+fn conflict_keeps_what_either_side_drops_in_effect() {
+    let merged = |winner: &[&str], loser: &[&str]| {
+        let [mut rules, other] =
+            [winner, loser].map(|list| Vec::from_iter(list.iter().map(|text| rule(text))));
+        settings::merge_drops(&mut rules, other);
+        texts(&rules)
+    };
+    let loser =
+        ["allow in http", "allow in https", "drop in ssh", "include blocklist", "allow in any"];
+    assert_eq!(
+        merged(&["allow in any"], &loser),
+        ["drop in ssh", "include group:blocklist", "allow in any"]
+    );
+    assert_eq!(
+        merged(&["allow out dns"], &["allow out dns", "drop out any"]),
+        ["allow out dns", "drop out any"]
+    );
+}
+
+#[test]
+fn alias_and_set_of_one_name_stay_apart() {
+    let cluster = ClusterFirewall::parse("[ALIASES]\nadmin 10.0.0.1\n[IPSET admin]\n10.0.0.0/16\n");
+    let cards = [ImportedCard { number: 0, index: 0, is_filtered: true }];
+    let guest = GuestFirewall::parse(
+        "[RULES]\nIN ACCEPT -source admin\nIN ACCEPT -source +admin\n",
+        &cards,
+    );
+    let sets = guest
+        .rules
+        .iter()
+        .flat_map(Rule::definitions)
+        .map(|(_, name)| cluster.sets[name][0].to_string());
+    assert_eq!(Vec::from_iter(sets), ["10.0.0.1/32", "10.0.0.0/16"]);
+}
+
+#[test]
+fn test_uses_the_card_that_has_the_address() {
+    let mut policy = Policy {
+        ownership: Ownership::new(vnets(&[("dmz", "10.9.0.0/24")]), &[]),
+        ..Policy::default()
+    };
+    policy
+        .settings
+        .guests
+        .insert("web".into(), vec![Rule { net: Some(0), ..rule("allow in any") }].into());
+    let networks = vec![(0, "lan".to_owned()), (1, "dmz".to_owned())];
+    policy.guests.insert("web".into(), Member { networks, ..Member::default() });
+    let from = Endpoint { address: Some(ip("192.0.2.1")), ..Endpoint::default() };
+    let to = Endpoint { guest: Some("web".into()), switches: ON, address: Some(ip("10.9.0.5")) };
+    assert!(!policy.test(&from, &to, "tcp/22".parse().unwrap())[0].allows());
+}

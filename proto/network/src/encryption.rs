@@ -74,7 +74,8 @@ impl Encryption {
         encryption
     }
 
-    fn progress(&self, node: &str, zone: &str) -> Option<bool> {
+    /// Returns whether a node that still sends a zone in plain text is ready to switch.
+    pub(super) fn progress(&self, node: &str, zone: &str) -> Option<bool> {
         self.keys.get(node)?.switching.get(zone).copied()
     }
 }
@@ -236,6 +237,11 @@ impl Planner<'_> {
             } else if let Some(key) = key {
                 let inner = Host::inner_address(&peer.id);
                 keyed.push(WireGuardPeer { key: key.clone(), endpoint: peer.address, inner });
+            } else if stage == Stage::Encrypted && !peer.is_offline {
+                let warning = format!(
+                    "{name} cannot use WireGuard yet: upgrade peerage and install wireguard-tools there"
+                );
+                self.result.warnings.insert(plain.zone.clone(), warning);
             }
             tunnel.peers.push(peer);
         }
@@ -256,7 +262,7 @@ impl Planner<'_> {
     }
 
     /// Adds the WireGuard device if it is missing, makes it fit a vnet, and returns its name. The first
-    /// vnet that has a peer chooses its endpoint.
+    /// encrypted vnet that has a peer chooses its endpoint.
     fn add_wireguard(
         &mut self,
         zone: &str,
@@ -281,8 +287,10 @@ impl Planner<'_> {
             if stage == Stage::Encrypted && !*is_required {
                 *is_required = true;
                 zone.clone_into(&mut link.document);
+                peers.splice(..0, new_peers);
+            } else {
+                peers.extend(new_peers);
             }
-            peers.extend(new_peers);
             peers.sort_by_key(|peer| peer.inner);
             peers.dedup_by_key(|peer| peer.inner);
         }

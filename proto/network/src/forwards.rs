@@ -107,6 +107,11 @@ impl Planner<'_> {
 
             let vnet = &target.vnet;
             let outcome = match found {
+                // Another guest can have its address by now.
+                _ if cluster.hosts().all(|host| host.id != target.node) => {
+                    Err("the guest's node was removed: recover the guest, or remove the forward"
+                        .to_owned())
+                }
                 None => Err(format!(
                     "this node is not the gateway of the guest's subnet in {vnet}: use a node that is"
                 )),
@@ -208,18 +213,46 @@ pub(super) fn return_table(plan: &Plan) -> NftTable<'_> {
         };
         documents.push(forward.document.as_str());
         let tunnels = name_set(bridge.ports.iter());
-        let request = forward.at_guest('d');
+        let request = format!("iifname {tunnels} {}", forward.at_guest('d'));
         let reply = forward.at_guest('s');
+        let way = "ip saddr . th sport . ip daddr . th dport";
+        let back = "ip daddr . th dport . ip saddr . th sport";
         rules += &format!(
-            "iifname {tunnels} {request} update @ways {{ ip saddr . th sport . ip daddr . th dport : ether saddr }}\n\
-             ether daddr {shared_mac} {reply} ether daddr set ip daddr . th dport . ip saddr . th sport map @ways accept\n\
+            "{request} update @recent {{ {way} : ether saddr }}\n\
+             ether daddr {shared_mac} {reply} ether daddr set {back} map @recent accept\n\
              iifname {tunnels} ether daddr {own_mac} {reply} ether daddr set {shared_mac} accept\n"
         );
+        // Only the first fragment has ports.
+        let fragment =
+            format!("ip saddr {} ip protocol udp ip frag-off & 0x1fff != 0", forward.address);
+        rules += &match forward.protocol {
+            Transport::Tcp => format!(
+                "{request} tcp flags & (psh | fin | rst) == psh update @open {{ {way} : ether saddr }}\n\
+                 {request} tcp flags & (fin | rst) != 0 update @open {{ {way} timeout 1s : ether saddr }}\n\
+                 ether daddr {shared_mac} {reply} ether daddr set {back} map @open accept\n"
+            ),
+            Transport::Udp => format!(
+                "{request} update @clients {{ ip saddr . ip daddr : ether saddr }}\n\
+                 ether daddr {shared_mac} {fragment} ether daddr set ip daddr . ip saddr map @clients accept\n\
+                 iifname {tunnels} ether daddr {own_mac} {fragment} ether daddr set {shared_mac} accept\n"
+            ),
+        };
     }
-    let body = format!(
-        "map ways {{ type ipv4_addr . inet_service . ipv4_addr . inet_service : ether_addr; \
-         flags dynamic,timeout; timeout 1h; size 1048576; }}\n\
-         chain main {{\ntype filter hook prerouting priority -250;\n{rules}}}"
+    if documents.is_empty() {
+        return NftTable::new(RETURN_TABLE, documents, "");
+    }
+
+    // Only a connection that has carried data, and has not ended, is remembered for long.
+    let flow = "ipv4_addr . inet_service . ipv4_addr . inet_service";
+    let maps =
+        [("recent", flow, "3m"), ("open", flow, "1d"), ("clients", "ipv4_addr . ipv4_addr", "3m")];
+    let maps = String::from_iter(maps.map(|(name, key, timeout)| {
+        format!("map {name} {{ type {key} : ether_addr; flags dynamic,timeout; timeout {timeout}; size 1048576; }}\n")
+    }));
+    // The maps outlast a change of the rules.
+    let script = format!(
+        "table {RETURN_TABLE} {{\n{maps}chain main {{ type filter hook prerouting priority -250; }}\n}}\n\
+         flush chain {RETURN_TABLE} main\ntable {RETURN_TABLE} {{\nchain main {{\n{rules}}}\n}}\n"
     );
-    NftTable::new(RETURN_TABLE, documents, &body)
+    NftTable { name: RETURN_TABLE, script, documents }
 }

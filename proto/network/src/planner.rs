@@ -239,7 +239,10 @@ impl Planner<'_> {
                 tunnels.active = self.add_uplink(id, kind, mtu);
                 self.result.tunnels.push(tunnel);
                 let stragglers = self.stragglers(&plain);
-                if stragglers.peers.is_empty() {
+                // This node's plain tunnel must outlast the switch, or packets would be lost.
+                let has_switched =
+                    self.cluster.encryption.progress(&self.cluster.me.id, &vnet.zone).is_none();
+                if stragglers.peers.is_empty() && has_switched {
                     return tunnels;
                 }
                 tunnels.standby = Some(plain.device);

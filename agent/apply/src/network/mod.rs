@@ -126,7 +126,9 @@ impl NetworkConsumer {
         match forwards.iter().find(|(planned, _)| planned == forward) {
             Some((_, Err(why))) => NetworkState::Failed(why.clone()),
             Some((_, Ok(subnet))) if !pending.contains(subnet) => {
-                problems.get(subnet).cloned().map_or(NetworkState::Active, NetworkState::Failed)
+                let remote = forward.target.as_ref().filter(|target| target.node != forward.node);
+                let problem = problems.get(subnet).or_else(|| problems.get(&remote?.vnet));
+                problem.cloned().map_or(NetworkState::Active, NetworkState::Failed)
             }
             _ => NetworkState::Pending,
         }

@@ -134,7 +134,10 @@ pub(super) fn reconcile(link: &Link, pass: &mut Pass<'_>) -> Result<(), NetworkE
     }
 
     match &link.kind {
-        LinkKind::Vxlan { peers, .. } => tunnels::reconcile_peers(link, peers, pass)?,
+        // A tunnel that only receives loses its peers later, once its bridge sends through the other.
+        LinkKind::Vxlan { peers, .. } if !peers.is_empty() => {
+            tunnels::reconcile_peers(link, peers, pass)?
+        }
         LinkKind::Macvlan { .. } => keep_gateway_local(link, pass)?,
         LinkKind::WireGuard { .. } => wireguard::configure(link, pass)?,
         _ => {}

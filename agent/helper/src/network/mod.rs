@@ -130,6 +130,14 @@ fn run_pass<'d>(
         }
         pass.report_all(link.subnet_documents().chain([&link.document]), &outcome);
     }
+    for link in &plan.links {
+        if matches!(&link.kind, LinkKind::Vxlan { peers, .. } if peers.is_empty())
+            && pass.host.owned(&link.name).is_some()
+        {
+            let outcome = tunnels::reconcile_peers(link, &[], &mut pass);
+            pass.report(&link.document, outcome);
+        }
+    }
     pass.observe_again()?;
 
     // Rules for a device or an address that was refused would affect the host's own networks.

@@ -75,13 +75,19 @@ pub(super) fn reconcile_peers(
     if flooded == peers || !pass.needs(&link.document, &format!("bridge fdb append dev {name}")) {
         return Ok(());
     }
+    // Without its device, a link-local address would be looked for on the LAN.
+    let via = match &link.kind {
+        LinkKind::Vxlan { via: Some(device), .. } => format!(" via {device}"),
+        _ => String::new(),
+    };
     // This includes learned entries, which would keep pointing to a former address.
     let stale = entries.iter().filter(|(_, dst)| !peers.contains(dst));
     let mut commands = String::from_iter(
-        stale.map(|(mac, dst)| format!("fdb delete {mac} dev {name} dst {dst}\n")),
+        stale.map(|(mac, dst)| format!("fdb delete {mac} dev {name} dst {dst}{via}\n")),
     );
     let missing = peers.difference(&flooded);
-    commands.extend(missing.map(|peer| format!("fdb append {FLOOD_MAC} dev {name} dst {peer}\n")));
+    commands
+        .extend(missing.map(|peer| format!("fdb append {FLOOD_MAC} dev {name} dst {peer}{via}\n")));
     // A learned entry may have aged out meanwhile. The next comparison shows a real failure.
     let _ = run_with(&["bridge", "-force", "-batch", "-"], &commands, &[]);
     info!("set the peers of the tunnel {name} to {peers:?}");

@@ -21,6 +21,8 @@ pub struct FirewallFacts {
     pub forwards: Vec<PortForward>,
     /// Each node's claims, by the guest's UUID and then by the node's ID.
     pub(super) claims: BTreeMap<String, BTreeMap<String, AddressClaims>>,
+    /// The ID of the node whose claims count, by the guest's UUID.
+    nodes: BTreeMap<String, String>,
     hosted: BTreeSet<String>,
     /// Whether anything needs the guests' addresses.
     pub(super) is_in_use: bool,
@@ -47,19 +49,27 @@ impl FirewallFacts {
                 guests: BTreeMap::new(),
                 ownership: Ownership::new(networks, &[]),
             },
+            nodes: BTreeMap::new(),
             hosted: BTreeSet::new(),
             forwards,
             claims: AddressClaims::read_all(replica),
         }
     }
 
-    /// Adds the guests with their tags, pools and addresses.
-    pub(super) fn with_guests(mut self, views: &Views) -> Self {
+    /// Adds the guests with their tags, pools and addresses. Those of a node that is not `online` count
+    /// as stopped.
+    pub(super) fn with_guests(mut self, views: &Views, online: &BTreeSet<NodeId>) -> Self {
         let mut guests = BTreeMap::new();
         let mut hosted = Vec::new();
-        for uuid in self.claims.keys() {
-            let Some((node, claims)) = self.latest(uuid) else { continue };
-            let Ok(node) = node.parse::<NodeId>() else { continue };
+        for (uuid, records) in &self.claims {
+            let by_node = records
+                .iter()
+                .filter_map(|(node, claims)| Some((node.parse::<NodeId>().ok()?, claims)));
+            let latest = by_node
+                .max_by_key(|(node, claims)| (views.roster.is_current(node), claims.arrived_ms));
+            let Some((node, claims)) = latest else { continue };
+            self.nodes.insert(uuid.clone(), node.to_string());
+
             let engine = Engine::of_uuid(uuid);
             let pools = views.access.pools_of(node, engine, uuid);
             let hosts = views.access.pve_hosts().hosts_of(&node, engine, uuid);
@@ -69,23 +79,29 @@ impl FirewallFacts {
                 possible_pools: pools.maybe.iter().map(ToString::to_string).collect(),
                 networks: claims.networks.clone(),
                 addresses: Vec::new(),
+                switches: claims.switches,
             };
             // The guest of a removed node gives its addresses up, but has its rules if it is recovered.
             if views.roster.is_current(&node) {
-                hosted.push((uuid.as_str(), member.pool.clone(), claims));
+                let is_running = claims.is_running && online.contains(&node);
+                hosted.push((
+                    uuid.as_str(),
+                    member.pool.clone(),
+                    AddressClaims { is_running, ..claims.clone() },
+                ));
             }
             guests.insert(uuid.clone(), member);
         }
 
         let claimants = Vec::from_iter(
-            hosted.iter().map(|(uuid, pool, claims)| (*uuid, pool.as_deref(), *claims)),
+            hosted.iter().map(|(uuid, pool, claims)| (*uuid, pool.as_deref(), claims)),
         );
         let ownership = Ownership::new(self.policy.ownership.networks.clone(), &claimants);
         for (uuid, _, claims) in claimants {
             guests.entry(uuid.to_owned()).or_default().addresses =
                 ownership.addresses_of(uuid, claims);
+            self.hosted.insert(uuid.to_owned());
         }
-        self.hosted = hosted.iter().map(|(uuid, ..)| (*uuid).to_owned()).collect();
         self.policy.guests = guests;
         self.policy.ownership = ownership;
         self
@@ -93,9 +109,8 @@ impl FirewallFacts {
 
     /// Returns the ID of the node that got a guest last, with its claims.
     pub fn latest(&self, uuid: &str) -> Option<(&str, &AddressClaims)> {
-        let (node, claims) =
-            self.claims.get(uuid)?.iter().max_by_key(|(_, claims)| claims.arrived_ms)?;
-        Some((node, claims))
+        let node = self.nodes.get(uuid)?;
+        Some((node, self.claims.get(uuid)?.get(node)?))
     }
 
     /// Returns whether a current member has published a guest.

@@ -17,6 +17,8 @@ use peerage_firewall::{FirewallReport, FirewallRequest, Rule, Scope};
 use peerage_guest::vm::{VmContext, VmId, VmOutcome, VmRequest};
 use peerage_node::membership::Membership;
 use peerage_node::replica::Views;
+use peerage_types::features::Feature;
+use peerage_types::id::NodeId;
 use peerage_types::notice::{NoticeText, NoticeTopic};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -25,7 +27,7 @@ use tracing::warn;
 pub use self::facts::FirewallFacts;
 use self::publisher::Publisher;
 use crate::Vms;
-use crate::identity::commit_edits;
+use crate::identity::{commit_edits, guest_key};
 use crate::worker::{failed, read_error, unexpected_outcome, vm_error};
 
 /// How often the rules are read back from the kernel, and how soon after a failure.
@@ -47,23 +49,28 @@ const HINT: &str = "`peerage firewall show GUEST` says why, for any guest of thi
 pub(crate) struct FirewallState {
     /// Whether this host has a stored policy, or a guest with firewall options.
     pub(crate) is_needed: watch::Sender<bool>,
-    /// The facts, with the views that they were read at.
-    facts: Mutex<Option<(Views, Arc<FirewallFacts>)>>,
+    /// The facts, with what they were built from.
+    facts: Mutex<Option<(FactInputs, Arc<FirewallFacts>)>>,
     host: Mutex<HostState>,
+}
+
+struct FactInputs {
+    views: Views,
+    online: BTreeSet<NodeId>,
 }
 
 #[derive(Default)]
 struct HostState {
     /// The facts whose policy root's side has, with its report.
     sent: Option<(Arc<FirewallFacts>, FirewallReport)>,
-    /// The guests that were listed then, each with its MAC addresses.
-    listed: BTreeSet<(String, Vec<String>)>,
+    /// The guests that were listed then, each with its MAC addresses, and whether it was migrating.
+    listed: BTreeSet<(String, Vec<String>, bool)>,
     publisher: Publisher,
 }
 
 /// How much a sync asks of root's side.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) enum SyncDepth {
+enum SyncDepth {
     /// Nothing, unless the policy or the list of guests has changed.
     Changes,
     /// To look at the guests again.
@@ -114,7 +121,10 @@ impl Vms {
                 } else if is_due {
                     verify_at = Instant::now() + VERIFY_INTERVAL;
                 }
-                let notice = problem.map(|_| NoticeText::new(NOTICE, HINT));
+                let notice = match problem {
+                    Some(_) => Some(NoticeText::new(NOTICE, HINT)),
+                    None => self.find_outdated_members(membership).await,
+                };
                 self.0.node.notices().set(NoticeTopic::Firewall, notice);
             } else {
                 verify_at = began + VERIFY_INTERVAL;
@@ -130,6 +140,18 @@ impl Vms {
         }
     }
 
+    /// A node of release 0.4 can join after the Data Center has got rules.
+    async fn find_outdated_members(&self, membership: &Membership) -> Option<NoticeText> {
+        let has_rules = !self.firewall_facts().await.ok()?.policy.settings.rules.entries.is_empty();
+        let is_ignored = has_rules && !membership.members_without(Feature::Firewall).is_empty();
+        is_ignored.then(|| {
+            NoticeText::new(
+                "a node ignores the Data Center's firewall rules",
+                "upgrade each node that `peerage node list` shows with version 0.4",
+            )
+        })
+    }
+
     /// Returns what the cluster knows about the firewall. A standalone node knows nothing.
     ///
     /// # Errors
@@ -137,17 +159,21 @@ impl Vms {
     pub async fn firewall_facts(&self) -> Result<Arc<FirewallFacts>, ApiError> {
         let Some(membership) = self.0.node.membership() else { return Ok(Arc::default()) };
         let mut cached = self.0.firewall.facts.lock().await;
+        let me = membership.me;
         let views = membership.replica.views().borrow().clone();
-        if let Some((_, facts)) =
-            cached.as_ref().filter(|(read_at, _)| has_same_inputs(read_at, &views))
+        let mut online = membership.members.reachable_members();
+        online.insert(me);
+        if let Some((inputs, facts)) = &*cached
+            && has_same_inputs(&inputs.views, &views)
+            && inputs.online == online
         {
             return Ok(facts.clone());
         }
-        let me = membership.me;
+
         let known = views.clone();
         let read = membership.replica.read(move |replica| FirewallFacts::read(replica, &known, me));
-        let facts = Arc::new(read.await.map_err(read_error)?.with_guests(&views));
-        *cached = Some((views, facts.clone()));
+        let facts = Arc::new(read.await.map_err(read_error)?.with_guests(&views, &online));
+        *cached = Some((FactInputs { views, online }, facts.clone()));
         Ok(facts)
     }
 
@@ -183,7 +209,7 @@ impl Vms {
 
     /// Returns once root's side has the current policy, and this node's claims are published. Returns
     /// `None` if the firewall is not in use.
-    pub(crate) async fn sync_firewall(
+    async fn sync_firewall(
         &self,
         mut depth: SyncDepth,
     ) -> Result<Option<(Arc<FirewallFacts>, FirewallReport)>, ApiError> {
@@ -197,7 +223,9 @@ impl Vms {
             let facts = self.firewall_facts().await?;
             let inventory = self.0.guests.inventory();
             let managed = inventory.guests.iter().filter(|guest| guest.is_manageable());
-            let now_listed = managed.map(|guest| (guest.id.clone(), guest.macs.clone())).collect();
+            let now_listed = managed
+                .map(|guest| (guest.id.clone(), guest.macs.clone(), guest.is_migrating()))
+                .collect();
             let is_sent = sent
                 .as_ref()
                 .is_some_and(|(old, _)| Arc::ptr_eq(old, &facts) || old.policy == facts.policy);
@@ -255,22 +283,31 @@ impl Vms {
 
     /// Makes sure that a guest's rules are in force, before it starts.
     pub(crate) async fn prepare_firewall(&self, id: &VmId) -> Result<(), ApiError> {
-        let is_known = self.firewall_facts().await?.latest(id.as_str()).is_some();
+        let facts = self.firewall_facts().await?;
         // A VM's hook loads them itself.
-        let depth =
-            if is_known && !id.is_container() { SyncDepth::Changes } else { SyncDepth::Guests };
-        match self.sync_firewall(depth).await {
-            Ok(Some((facts, FirewallReport { problem: Some(why), .. })))
-                if id.is_container() && facts.is_filtered(id.as_str()) =>
-            {
-                Err(failed(format!("its firewall cannot be loaded: {why}")))
-            }
-            Err(error) if is_known || self.0.health.is_managed(id) => Err(error),
-            _ => Ok(()),
+        let is_left_to_hook = facts.latest(id.as_str()).is_some() && !id.is_container();
+        let depth = if is_left_to_hook { SyncDepth::Changes } else { SyncDepth::Guests };
+        let why = match self.sync_firewall(depth).await {
+            Ok(Some((_, FirewallReport { problem: Some(why), .. }))) if id.is_container() => why,
+            Ok(_) => return Ok(()),
+            Err(error) => error.message,
+        };
+        if self.firewall_facts().await?.is_filtered(id.as_str()) {
+            return Err(failed(format!("its firewall cannot be loaded: {why}")));
         }
+        Ok(())
     }
 
-    /// Gives a new guest the rules that `original` has, or else `saved`, unless it has some already.
+    /// Gives root's side the current policy, before a worker connects a guest. Only a guest that is known
+    /// to be filtered has to wait for that to succeed.
+    pub(crate) async fn update_firewall_for(&self, id: Option<&VmId>) -> Result<(), ApiError> {
+        let Err(error) = self.sync_firewall(SyncDepth::Changes).await else { return Ok(()) };
+        let facts = self.firewall_facts().await?;
+        if id.is_some_and(|id| facts.is_filtered(id.as_str())) { Err(error) } else { Ok(()) }
+    }
+
+    /// Gives a new guest the rules that `original` has, or else `saved`, unless it has some already. A copy
+    /// also gets the tags by which the Data Center restricts its original.
     pub(crate) async fn inherit_rules(
         &self,
         id: &VmId,
@@ -278,13 +315,20 @@ impl Vms {
         saved: Vec<Rule>,
     ) -> Result<(), ApiError> {
         let Some(membership) = self.0.node.membership() else { return Ok(()) };
+        let me = membership.me;
+        let mut tags = self.firewall_facts().await?.policy.restricting_tags(original.as_str());
+        tags.retain(|_| id != original);
+        let guest = guest_key(id);
         let scope = Scope::Guest(id.to_string());
         let original = Scope::Guest(original.to_string());
-        let written = commit_edits(&membership, move |replica, _| {
+        let written = commit_edits(&membership, move |replica, views| {
             let rules =
                 Some(original.read(replica)).filter(|rules| !rules.is_empty()).unwrap_or(saved);
             let is_new = !rules.is_empty() && scope.read(replica).is_empty();
-            Vec::from_iter(is_new.then(|| scope.edit(replica, &rules)))
+            let mut edits = Vec::from_iter(is_new.then(|| scope.edit(replica, &rules)));
+            // The original has these tags, so they are valid.
+            edits.extend(views.labels.tag_edit(&me, Some(&guest), (&tags, &[])).ok().flatten());
+            edits
         });
         written
             .await

@@ -104,9 +104,10 @@ fn usable_addresses(
     addresses
 }
 
-/// Returns the guest's IPv4 address in a subnet of one of its vnets. A fixed one comes first.
+/// Returns the guest's IPv4 address in a subnet that has a gateway. A fixed one comes first.
 fn find_target(facts: &FirewallFacts, uuid: &str, claims: &AddressClaims) -> Option<ForwardTarget> {
     let policy = &facts.policy;
+    let gateways = Vec::from_iter(policy.ownership.networks.gateways.values().flatten());
     let mut held = policy.guests.get(uuid)?.addresses.clone();
     held.sort_by_key(|address| {
         claims.addresses.get(address).map(|claim| (claim.kind != ClaimKind::Fixed, claim.since_ms))
@@ -115,7 +116,9 @@ fn find_target(facts: &FirewallFacts, uuid: &str, claims: &AddressClaims) -> Opt
         let IpAddr::V4(address) = held else { return None };
         let (_, vnet) = claims.networks.iter().find(|(_, vnet)| {
             let mut subnets = policy.ownership.networks.vnets.get(vnet).into_iter().flatten();
-            subnets.any(|subnet| subnet.contains(&held))
+            subnets.any(|subnet| {
+                subnet.contains(&held) && gateways.iter().any(|gateway| subnet.contains(*gateway))
+            }) && policy.ownership.holder(vnet, held) == Some(uuid)
         })?;
         Some(ForwardTarget {
             guest: uuid.to_owned(),

@@ -25,7 +25,6 @@ use super::proxy::Meter;
 use super::session::{Role, Session};
 use super::tracker::check_not_drained;
 use crate::Vms;
-use crate::firewall::SyncDepth;
 use crate::identity::guest_key;
 use crate::worker::failed;
 
@@ -199,7 +198,7 @@ impl Vms {
             self.extend_identity_to_peer(membership, vm, peer)
                 .await
                 .map_err(|why| VmErrorKind::Failed.error(why))?;
-            self.sync_firewall(SyncDepth::Changes)
+            self.update_firewall_for(Some(vm))
                 .await
                 .map_err(|why| VmErrorKind::Failed.error(why))?;
             self.enable_recovery_at_start().await;

@@ -46,11 +46,12 @@ impl Vms {
         let is_dry_run = job.is_none();
 
         let facts = self.firewall_facts().await.map_err(|why| CheckKind::State.unknown(why))?;
-        if facts.is_filtered(vm.as_str())
+        let is_forwarded = facts.forwards.iter().any(|forward| forward.guest == vm.as_str());
+        if (is_forwarded || facts.is_filtered(vm.as_str()))
             && membership.lacks_feature(&order.target, Feature::Firewall)
         {
             let why = format!(
-                "{target} would not filter the guest's traffic: upgrade peerage there first"
+                "{target} cannot filter the guest's traffic, or forward its ports: upgrade peerage there first"
             );
             return Err(CheckKind::State.failed(why));
         }

@@ -11,7 +11,7 @@ use tracing::{info, warn};
 
 use super::record::{Record, Work, instance_name, staging_name, temporary_name};
 use super::{Containers, Power};
-use crate::error::undo_failed;
+use crate::error::{OrLog as _, undo_failed};
 use crate::state::migration_journal::boot_id;
 use crate::state::{LockMode, migration_journal};
 use crate::worker::Worker;
@@ -262,19 +262,40 @@ impl Containers<'_> {
         let instance = self.engine.require(&name)?;
         let pool = instance.settings.root("pool").unwrap_or_default();
         let settings = InstanceConfig::new(spec, pool, startability);
+        let differences = settings.differences(&instance.settings);
+
+        let mut leaving = Vec::new();
         if startability != Startability::Locked {
-            self.worker.system.filter_container(&self.worker.state, spec)?;
+            leaving = Record::read(&self.worker.state, &spec.id)?
+                .map(|old| old.spec.cards)
+                .unwrap_or_default();
+            leaving.retain(|old| spec.cards.iter().all(|card| card.index != old.index));
+            let filtered = self.worker.system.filter_container(&self.worker.state, spec, &leaving);
+            // Each start checks again, and no other work must be stuck.
+            let connects_card = spec.cards.iter().any(|card| differences.contains(&card.name()));
+            if connects_card && !instance.is_stopped() {
+                filtered?;
+            } else {
+                filtered.or_log("cannot load the firewall");
+            }
         }
-        if settings.differences(&instance.settings).is_empty() {
-            return Ok(());
+        if !differences.is_empty() {
+            self.engine.update(&name, &instance, settings, &spec.name)?;
         }
-        self.engine.update(&name, &instance, settings, &spec.name)
+        if !leaving.is_empty() {
+            self.worker
+                .system
+                .filter_container(&self.worker.state, spec, &[])
+                .or_log("cannot load the firewall");
+        }
+        Ok(())
     }
 
     /// Starts a container, unless it runs.
     pub(crate) fn start(&self, spec: &ContainerSpec) -> Result<()> {
         let name = spec.instance_name();
         if self.engine.require(&name)?.is_stopped() {
+            self.worker.system.filter_container(&self.worker.state, spec, &[])?;
             self.engine.power(&name, Power::Start)?;
         }
         Ok(())

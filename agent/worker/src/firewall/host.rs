@@ -8,14 +8,15 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use peerage_firewall::nft::{Bridge, Host};
-use peerage_firewall::{LocalCard, LocalGuest, Switches, link_local_address};
+use peerage_firewall::{LocalCard, LocalGuest, Policy, Switches, link_local_address};
 use peerage_guest::vm::VmId;
 use peerage_helper::vms::{CONTAINER_EXTENSION, RECORD_EXTENSION};
-use peerage_vm::Result;
 use peerage_vm::addresses::{TapPort, parse_mac, parse_tap_ports};
 use peerage_vm::cloud_init::CloudInit;
-use peerage_vm::container::{ContainerSpec, port_name};
-use peerage_vm::spec::{NICS_MAX, VmSpec};
+use peerage_vm::container::{ContainerSpec, is_port_name, port_name};
+use peerage_vm::domain::Domain;
+use peerage_vm::spec::{NICS_MAX, Nic};
+use peerage_vm::{Result, fail};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -36,6 +37,7 @@ struct Device {
     ifname: String,
     /// The parent of a macvlan device.
     link: Option<String>,
+    master: Option<String>,
     address: Option<String>,
     #[serde(default)]
     linkinfo: Value,
@@ -54,13 +56,20 @@ fn ip<T: DeserializeOwned>(arguments: &[&str]) -> Result<Vec<T>> {
 }
 
 /// Observes the host. The caller has the lock, so the notes are complete.
-pub(super) fn observe(state: &StateDir) -> Result<Host> {
+pub(super) fn observe(state: &StateDir, policy: &Policy) -> Result<Host> {
     let devices: Vec<Device> = ip(&["-details", "address"])?;
     let mut host = Host { bridges: bridges(&devices), routers: routers()?, ..Host::default() };
     let mut taps = read_taps(&devices);
     for id in state.list(RECORD_EXTENSION)? {
-        let Some(spec) = state.read_spec(&id)?.filter(|spec| !spec.template) else { continue };
-        host.guests.push(describe_vm(&spec, taps.remove(&id).unwrap_or_default()));
+        let taps = taps.remove(&id).unwrap_or_default();
+        let (guest, nics) = match state.read_spec(&id) {
+            Ok(Some(spec)) if !spec.template => {
+                (describe_guest(&id, spec.firewall, spec.cloud_init.as_ref()), spec.nics)
+            }
+            Ok(_) => continue,
+            Err(_) => (describe_damaged(&id, policy), Vec::new()),
+        };
+        host.guests.push(LocalGuest { cards: describe_nics(&nics, taps), ..guest });
 
         let age = fs::metadata(note_path(&id)).and_then(|metadata| metadata.modified());
         let is_recent = age.is_ok_and(|time| time.elapsed().unwrap_or_default() < START_MAX);
@@ -71,17 +80,42 @@ pub(super) fn observe(state: &StateDir) -> Result<Host> {
         }
     }
     for id in state.list(CONTAINER_EXTENSION)? {
-        let Some(record) = Record::read(state, &id)?.filter(|record| !record.spec.template) else {
-            continue;
+        let mut guest = match Record::read(state, &id) {
+            Ok(Some(record)) if !record.spec.template => describe_container(&record.spec),
+            Ok(_) => continue,
+            Err(_) => describe_damaged(&id, policy),
         };
-        let mut guest = describe_container(&record.spec);
         if let Some(configured) = read_note::<LocalGuest>(&id) {
             guest = LocalGuest { cards: configured.cards, switches: configured.switches, ..guest };
         }
         host.guests.push(guest);
     }
+
+    // Each host can have a private bridge of the same name, with the same addresses.
+    let uplinks = devices.iter().filter(|port| !port.is("tun") && !is_port_name(&port.ifname));
+    let connected = BTreeSet::from_iter(uplinks.filter_map(|port| port.master.as_ref()));
+    let vnets = &policy.ownership.networks.vnets;
+    for card in host.guests.iter_mut().flat_map(|guest| &mut guest.cards) {
+        card.is_host_only |= !connected.contains(&card.bridge) && !vnets.contains_key(&card.bridge);
+    }
     host.guests.sort_by(|a, b| a.uuid.cmp(&b.uuid));
     Ok(host)
+}
+
+/// Describes a guest whose record cannot be read. It keeps its rules, and stops no other guest.
+fn describe_damaged(id: &VmId, policy: &Policy) -> LocalGuest {
+    let switches = policy.guests.get(id.as_str()).map(|known| known.switches);
+    describe_guest(id, switches.unwrap_or_default(), None)
+}
+
+/// Checks that [`observe`] will find each tap device of a VM that has just started.
+pub(super) fn check_taps_are_known(id: &VmId, domain: &Domain) -> Result<()> {
+    let known = read_taps(&ip(&["link"])?).remove(id).unwrap_or_default();
+    let mut taps = domain.ports.iter().filter_map(|port| port.tap.as_ref());
+    match taps.find(|tap| known.iter().all(|port| port.device != **tap)) {
+        Some(tap) => fail!(Failed, "libvirt's status file lacks its port {tap}"),
+        None => Ok(()),
+    }
 }
 
 fn bridges(devices: &[Device]) -> BTreeMap<String, Bridge> {
@@ -148,14 +182,14 @@ fn describe_guest(id: &VmId, switches: Switches, settings: Option<&CloudInit>) -
     guest
 }
 
-/// Describes a VM with the cards of its spec, as they run, and with those that it has yet to lose.
-fn describe_vm(spec: &VmSpec, mut taps: Vec<TapPort>) -> LocalGuest {
-    let mut guest = describe_guest(&spec.id, spec.firewall, spec.cloud_init.as_ref());
-    for nic in &spec.nics {
+/// Describes the cards of a VM's spec, as they run, and those that it has yet to lose.
+fn describe_nics(nics: &[Nic], mut taps: Vec<TapPort>) -> Vec<LocalCard> {
+    let mut cards = Vec::new();
+    for nic in nics {
         let mac = parse_mac(&nic.mac).unwrap_or_default();
         let tap = taps.extract_if(.., |tap| tap.mac == mac).next();
         let bridge = tap.as_ref().and_then(|tap| tap.bridge.clone()).unwrap_or(nic.network.clone());
-        guest.cards.push(LocalCard {
+        cards.push(LocalCard {
             index: nic.index,
             mac,
             network: if nic.is_libvirt_network { nic.network.clone() } else { bridge.clone() },
@@ -168,7 +202,7 @@ fn describe_vm(spec: &VmSpec, mut taps: Vec<TapPort>) -> LocalGuest {
     for (index, TapPort { device, bridge, mac }) in (NICS_MAX..=u8::MAX).zip(taps) {
         let bridge = bridge.unwrap_or_default();
         let network = bridge.clone();
-        guest.cards.push(LocalCard {
+        cards.push(LocalCard {
             index,
             mac,
             network,
@@ -177,7 +211,7 @@ fn describe_vm(spec: &VmSpec, mut taps: Vec<TapPort>) -> LocalGuest {
             ..LocalCard::default()
         });
     }
-    guest
+    cards
 }
 
 fn describe_container(spec: &ContainerSpec) -> LocalGuest {

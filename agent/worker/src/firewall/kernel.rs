@@ -20,6 +20,9 @@ use crate::state::{LockMode, StateDir};
 /// libvirt's hook tests for this file.
 const LOADED_FILE: &str = "loaded.json";
 
+/// Its kernel parameters, which exist while the module is loaded.
+const BR_NETFILTER: &str = "/proc/sys/net/bridge";
+
 /// Many VMs may start at once, and each loads twice.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -103,6 +106,7 @@ fn replace(intact: Option<&Loaded>, ruleset: &Ruleset, tracking: Tracking) -> Re
         let json = serde_json::to_vec(loaded).at(LOADED_FILE)?;
         Replacement::new(&path).mode(0o600).write(&json).at(LOADED_FILE)
     };
+    let before = fs::read(&path);
     write(&loaded)?;
 
     let changed = intact.map(|intact| run_script(&ruleset.script_after(&intact.summary)));
@@ -110,7 +114,11 @@ fn replace(intact: Option<&Loaded>, ruleset: &Ruleset, tracking: Tracking) -> Re
         && let Err(error) = run_script(&loaded.script)
     {
         // The guard must go on protecting what the kernel still has.
-        return intact.map_or(Ok(()), write).and(Err(error));
+        let restored = match before {
+            Ok(json) => Replacement::new(&path).mode(0o600).write(&json).at(LOADED_FILE),
+            Err(_) => fs::remove_file(&path).at(LOADED_FILE),
+        };
+        return restored.and(Err(error));
     }
     info!(ports = ruleset.summary.ports.len(), "loaded the guests' firewall");
     if ruleset.summary.tables().is_empty() {
@@ -134,15 +142,20 @@ fn probe_tracking() -> Tracking {
 
 /// Shows the bridged packets to the connection tracking of IPv4 and IPv6.
 fn pass_to_ip_hooks(host: &Host, ruleset: &Ruleset) -> Result<()> {
+    if ruleset.tracked_bridges.is_empty() {
+        return Ok(());
+    }
+    run(&["nft", "--version"])?;
+    if !Path::new(BR_NETFILTER).exists() && run(&["modprobe", "br_netfilter"]).is_err() {
+        fail!(
+            Failed,
+            "the kernel cannot track the connections on a bridge: it needs the module nf_conntrack_bridge"
+        );
+    }
+    if host.guests.iter().flat_map(|guest| &guest.cards).any(|card| card.tag.is_some()) {
+        fs::write(format!("{BR_NETFILTER}/bridge-nf-filter-vlan-tagged"), "1").at(BR_NETFILTER)?;
+    }
     for name in &ruleset.tracked_bridges {
-        if !Path::new("/proc/sys/net/bridge").exists() {
-            run(&["nft", "--version"])?;
-            fail!(
-                Failed,
-                "the kernel cannot track the connections on a bridge: it needs the module \
-                 nf_conntrack_bridge"
-            );
-        }
         if host.bridges.get(name).is_some_and(|bridge| !bridge.calls_ip_hooks) {
             let options = ["type", "bridge", "nf_call_iptables", "1", "nf_call_ip6tables", "1"];
             run(&[&["ip", "link", "set", "dev", name], &options[..]].concat())?;

@@ -16,8 +16,9 @@ use peerage_firewall::nft::{Ruleset, counters_query, parse_counters};
 use peerage_firewall::{FirewallReport, FirewallRequest, LocalGuest, Policy, Switches};
 use peerage_guest::vm::{VmErrorKind, VmId};
 use peerage_helper::program::run_with;
-use peerage_helper::vms::CONTAINER_EXTENSION;
-use peerage_vm::container::ContainerSpec;
+use peerage_helper::vms::{CONTAINER_EXTENSION, RECORD_EXTENSION};
+use peerage_vm::container::{Card, ContainerSpec};
+use peerage_vm::domain::Domain;
 use peerage_vm::format::{FIREWALL_FORMAT, NEWEST_FORMAT};
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
@@ -26,8 +27,10 @@ use serde::{Deserialize, Serialize};
 pub use self::guard::{FIREWALL_GUARD, firewall_guard_main};
 use self::kernel::{Check, Loaded};
 use crate::container::record::Record;
-use crate::error::{AtPath as _, OrLog as _, optional};
+use crate::error::{AtPath as _, OrLog as _, optional, run};
+use crate::migration;
 use crate::state::{StateDir, durable};
+use crate::worker::Worker;
 
 /// The name of the policy's file in the state directory.
 const POLICY_FILE: &str = "firewall.policy";
@@ -42,13 +45,20 @@ pub(crate) struct StoredPolicy {
 }
 
 /// Stores the agent's policy, loads it, and reports what is in force.
-pub(crate) fn serve(state: &StateDir, request: FirewallRequest) -> Result<FirewallReport> {
+pub(crate) fn serve(worker: &Worker, request: FirewallRequest) -> Result<FirewallReport> {
+    let state = &worker.state;
+    // A hook of release 0.4 does not report that a VM has ended.
+    if !state.list(RECORD_EXTENSION)?.is_empty() {
+        worker.system.install_hook(state).or_log("cannot update libvirt's hook");
+    }
     let _lock = kernel::lock()?;
+    // A request that the agent has given up must not replace a later policy.
+    worker.channel.check_cancelled()?;
     let policy = match request.policy {
         Some(policy) => store_policy(state, policy)?,
         None => read_policy(state)?,
     };
-    let host = host::observe(state)?;
+    let host = host::observe(state, &policy)?;
     let check = if request.verifies { Check::ReadBack } else { Check::Trust };
     let loaded = kernel::load(&policy, host.clone(), check);
 
@@ -60,7 +70,14 @@ pub(crate) fn serve(state: &StateDir, request: FirewallRequest) -> Result<Firewa
         (Ok(ruleset), Some(guest)) => report.counters = read_counters(&policy, &ruleset, guest)?,
         (Ok(_), None) => {}
     }
+
+    // A guest's addresses are its former node's to publish, until the handover.
+    let mut migrations = migration::list(state)?;
+    migrations.retain(|migration| !migration.phase.is_of_source() && !migration.phase.is_owner());
     report.guests = host.guests;
+    report
+        .guests
+        .retain(|guest| migrations.iter().all(|arriving| arriving.vm.as_str() != guest.uuid));
     Ok(report)
 }
 
@@ -140,7 +157,8 @@ fn load_locked(state: &StateDir, is_needed: bool) -> Result<()> {
         return Ok(());
     }
     let check = if is_needed { Check::Present } else { Check::Trust };
-    kernel::load(&read_policy(state)?, host::observe(state)?, check).map(drop)
+    let policy = read_policy(state)?;
+    kernel::load(&policy, host::observe(state, &policy)?, check).map(drop)
 }
 
 /// Holds the frames of new tap devices back until [`connect_vm`], since the VM's own have no names yet.
@@ -157,8 +175,13 @@ pub(crate) fn connect_vm(state: &StateDir, spec: &VmSpec) -> Result<()> {
 }
 
 /// Ends what [`prepare_vm`] has begun, and loads the rules for the ports that the VM has now.
-pub(crate) fn finish_vm_start(state: &StateDir, spec: &VmSpec) -> Result<()> {
-    load_for(state, &spec.id, spec.firewall, |_| host::forget_note(&spec.id))
+pub(crate) fn finish_vm_start(state: &StateDir, spec: &VmSpec, domain: &Domain) -> Result<()> {
+    load_for(state, &spec.id, spec.firewall, |is_filtered| {
+        if is_filtered {
+            host::check_taps_are_known(&spec.id, domain)?;
+        }
+        host::forget_note(&spec.id)
+    })
 }
 
 /// Removes the rules of a VM that has ended, whose ports' names another may get.
@@ -171,9 +194,32 @@ pub(crate) fn release_vm(state: &StateDir, id: &VmId) -> Result<()> {
     load_locked(state, false)
 }
 
-/// Loads the rules for the cards that a container's engine is about to get, which its record may lack.
-pub(crate) fn connect_container(state: &StateDir, spec: &ContainerSpec) -> Result<()> {
-    load_for(state, &spec.id, spec.firewall, |_| host::note_container(spec))
+/// Loads the rules for the cards that a container's engine is about to get, which its record may lack,
+/// and for those that it is about to lose.
+pub(crate) fn connect_container(
+    state: &StateDir,
+    spec: &ContainerSpec,
+    leaving: &[Card],
+) -> Result<()> {
+    let cards = [&spec.cards, leaving].concat();
+    load_for(state, &spec.id, spec.firewall, |_| {
+        host::note_container(&ContainerSpec { cards, ..spec.clone() })
+    })
+}
+
+/// Refuses a filtered guest that is about to arrive, unless this host can load rules.
+pub(crate) fn check_loadable(state: &StateDir, id: &VmId, switches: Switches) -> Result<()> {
+    if read_policy(state)?.is_filtered(id.as_str(), switches)
+        && let Err(why) = run(&["nft", "--check", "add table bridge peerage_probe"])
+    {
+        fail!(Refused, "the target cannot load its firewall: {why}");
+    }
+    Ok(())
+}
+
+/// Returns the options that the cluster last knew a guest to have, or else the `saved` ones.
+pub(crate) fn latest_switches(state: &StateDir, id: &VmId, saved: Switches) -> Result<Switches> {
+    Ok(read_policy(state)?.guests.get(id.as_str()).map_or(saved, |known| known.switches))
 }
 
 /// Loads the containers' rules at boot. Returns those that must not start, because that has failed.

@@ -168,7 +168,7 @@ fn finish_start(state: &StateDir, id: &VmId, spec: &VmSpec, domain: &Domain) -> 
     for port in &domain.ports {
         set_vlan(port)?;
     }
-    firewall::finish_vm_start(state, spec)?;
+    firewall::finish_vm_start(state, spec, domain)?;
     usb_watcher::spawn(state, id, domain)?;
     start_marks::record_success(&LocalSystem, id);
     let is_firmware_newly_chosen =

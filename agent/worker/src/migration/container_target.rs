@@ -23,6 +23,7 @@ use crate::channel::Channel;
 use crate::container::record::{Record, staging_name};
 use crate::container::tree::Layout;
 use crate::container::{Containers, Root};
+use crate::firewall;
 use crate::replica::container::{ContainerReplica, ContainerReplicaRecord};
 use crate::state::LOCK_TIMEOUT;
 use crate::state::migration_journal::{self as journal, Journal};
@@ -129,6 +130,7 @@ fn fit(containers: &Containers<'_>, offer: &ContainerOffer) -> Result<Plan> {
     }
     containers.check_no_diverged_copy(&plan.spec.id)?;
     containers.check_room(&plan.spec)?;
+    firewall::check_loadable(&containers.worker.state, &plan.spec.id, plan.spec.firewall)?;
     containers.fit_disk(&mut plan, offer.used_bytes, offer.snapshots.len())?;
     Ok(plan)
 }

@@ -18,7 +18,7 @@ use std::fs;
 use std::path::Path;
 
 use peerage_guest::vm::VmId;
-use peerage_vm::container::ContainerSpec;
+use peerage_vm::container::{Card, ContainerSpec};
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 use rustix::process::{Pid, Signal, kill_process};
@@ -45,8 +45,13 @@ pub(crate) trait HostSystem {
     /// Loads the firewall for the ports that a VM has now.
     fn filter_vm(&self, state: &StateDir, spec: &VmSpec) -> Result<()>;
 
-    /// Loads the firewall for the cards that a container is about to get.
-    fn filter_container(&self, state: &StateDir, spec: &ContainerSpec) -> Result<()>;
+    /// Loads the firewall for the cards that a container is about to get, and for those `leaving`.
+    fn filter_container(
+        &self,
+        state: &StateDir,
+        spec: &ContainerSpec,
+        leaving: &[Card],
+    ) -> Result<()>;
 
     /// Returns the directory that has the host's `proc`, `sys`, `etc` and `usr`.
     fn root(&self) -> &Path;
@@ -108,8 +113,13 @@ impl HostSystem for LocalSystem {
         firewall::connect_vm(state, spec)
     }
 
-    fn filter_container(&self, state: &StateDir, spec: &ContainerSpec) -> Result<()> {
-        firewall::connect_container(state, spec)
+    fn filter_container(
+        &self,
+        state: &StateDir,
+        spec: &ContainerSpec,
+        leaving: &[Card],
+    ) -> Result<()> {
+        firewall::connect_container(state, spec, leaving)
     }
 
     fn root(&self) -> &Path {

@@ -7,6 +7,7 @@ use peerage_vm::{Result, fail};
 use super::replica::{REPLICA_LOCK_TIMEOUT, no_replica_error};
 use crate::container::Containers;
 use crate::error::OrLog as _;
+use crate::firewall;
 use crate::new_guest::FinalState;
 use crate::replica::container::{ContainerPoint, ContainerReplica, ContainerReplicaRecord};
 use crate::worker::Worker;
@@ -57,6 +58,8 @@ fn make_plan(
     }
 
     let mut plan = plan_arrival(containers, &spec, Some(&record.storage))?;
+    plan.spec.firewall =
+        firewall::latest_switches(&containers.worker.state, &spec.id, spec.firewall)?;
     plan.warnings.extend(missing.iter().map(|why| format!("this is left out: {why}")));
     let snapshot_count = 0;
     containers.fit_disk(&mut plan, summary.used_bytes, snapshot_count)?;

@@ -14,6 +14,7 @@ use tracing::info;
 
 use super::check_no_conflict;
 use crate::error::{cleanup_failed, interrupted};
+use crate::firewall;
 use crate::lease::checks::check_lease_dir;
 use crate::lease::mark_host_as_user;
 use crate::migration::TargetHost;
@@ -124,6 +125,7 @@ fn make_plan(
     let offer = Offer::of_stopped_vm(recorded.clone());
     let host = TargetHost::without_source(worker, &offer)?;
     let (mut spec, mut warnings) = plan_takeover(&host, &recorded, &volumes, options)?;
+    spec.firewall = firewall::latest_switches(&worker.state, id, spec.firewall)?;
     if let Some(record) = worker.state.read(id)? {
         return Err(diverged_copy_error(worker, &record.spec.as_ref().unwrap_or(&spec).name));
     }

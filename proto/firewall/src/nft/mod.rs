@@ -27,7 +27,7 @@ pub use self::ruleset::{Ruleset, Summary};
 use crate::claims::is_link_local;
 use crate::policy::Policy;
 use crate::protocol::LocalGuest;
-use crate::rule::join;
+use crate::rule::{Action, join};
 
 /// The name that both tables have in their families.
 pub const TABLE_NAME: &str = "peerage_firewall";
@@ -101,6 +101,7 @@ impl Ruleset {
     /// Builds the ruleset of a host. It is empty if no guest there is filtered.
     pub fn new(policy: &Policy, host: &Host) -> Self {
         let mut builder = Builder { policy, host, ruleset: Self::default() };
+        let dropped_sources = policy.dropped_sources();
         let mut holds_new_ports = false;
         for guest in &host.guests {
             let is_starting = host.starting.contains(&guest.uuid);
@@ -115,7 +116,11 @@ impl Ruleset {
             holds_new_ports |= is_starting;
             builder.ruleset.summary.ports.extend(guest.ports().map(str::to_owned));
             if guest.switches.checks_sources() {
-                builder.check_sources(guest);
+                let uuid = &guest.uuid;
+                let is_confined = dropped_sources
+                    .iter()
+                    .any(|peer| policy.selects(peer, Action::Drop, uuid, uuid));
+                builder.check_sources(guest, is_confined);
             }
             if !rules.is_empty() {
                 builder.add_rules(guest, &rules);

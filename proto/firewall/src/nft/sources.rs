@@ -17,10 +17,13 @@ use crate::short_hash;
 const TARGET: &str = "@th,64,128";
 
 impl Builder<'_> {
-    pub(super) fn check_sources(&mut self, guest: &LocalGuest) {
+    /// A guest `is_confined` to the addresses that it holds if a rule drops what comes from those. It can
+    /// still announce another one, which it then gets to hold.
+    pub(super) fn check_sources(&mut self, guest: &LocalGuest, is_confined: bool) {
         let policy = self.policy;
         let held = policy.guests.get(&guest.uuid).map(|member| &member.addresses[..]);
         self.set("cards", "type ifname . ether_addr;");
+        self.set("confined", "type ifname;");
         self.set("own4", "type ifname . ipv4_addr;");
         self.set("own6", "type ifname . ipv6_addr;");
         self.set("own_targets", &format!("typeof iifname . {TARGET};"));
@@ -31,6 +34,9 @@ impl Builder<'_> {
             let reserved = self.reserved_by_host(card, &network);
             let chain = self.add_network(&network, &reserved);
             self.dispatch("checked").push(format!("{port} : goto {chain}"));
+            if is_confined {
+                self.set("confined", "").push(port.clone());
+            }
 
             // A card whose MAC address another guest had first sends nothing.
             let own = link_local_address(card.mac);
@@ -40,7 +46,12 @@ impl Builder<'_> {
                 let mac = card.mac.map(|byte| format!("{byte:02x}")).join(":");
                 self.set("cards", "").push(format!("{port} . {mac}"));
             }
-            for address in held.unwrap_or_default().iter().filter(|ip| !reserved.contains(ip)) {
+            for address in held.unwrap_or_default() {
+                if reserved.contains(address)
+                    || policy.ownership.holder(&network, *address) != Some(&guest.uuid)
+                {
+                    continue;
+                }
                 let set = if address.is_ipv4() { "own4" } else { "own6" };
                 self.set(set, "").push(format!("{port} . {address}"));
                 if let IpAddr::V6(address) = address {
@@ -107,9 +118,16 @@ impl Builder<'_> {
             ),
             // Fragments could hide those messages (RFC 6980).
             "ip6 ip6 hoplimit 255 exthdr frag exists",
+            "ip iifname @confined ip saddr != 0.0.0.0 iifname . ip saddr != @own4",
         ] {
             rules.push(format!("meta protocol {forbidden} goto drop_spoofed"));
         }
+        rules.extend([
+            "meta protocol ip6 icmpv6 type 130-143 return".to_owned(),
+            "meta protocol ip6 udp sport 546 udp dport 547 return".to_owned(),
+            "meta protocol ip6 iifname @confined iifname . ip6 saddr != @own6 goto drop_spoofed"
+                .to_owned(),
+        ]);
         *self.chain(&chain) = rules;
         chain
     }

@@ -31,10 +31,15 @@ fn loss(line: &str, effect: &'static str) -> Loss {
     Loss { line: line.to_owned(), effect }
 }
 
+/// Returns the set that stands for an alias of the cluster. An IP set can have the alias's own name.
+fn alias_set(alias: &Name) -> Option<Name> {
+    format!("alias-{alias}").parse().ok()
+}
+
 /// What `cluster.fw` has for guests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClusterFirewall {
-    /// Its IP sets and aliases. An alias whose name a set has too is left out.
+    /// Its IP sets, and its aliases as the sets `alias-NAME`.
     pub sets: BTreeMap<Name, Vec<IpNet>>,
     /// Its security groups.
     pub groups: BTreeMap<Name, Vec<Rule>>,
@@ -48,8 +53,9 @@ impl ClusterFirewall {
         let mut losses = Vec::new();
         let file = File::parse(text, &mut losses);
         let names = Names::of(&file, &mut losses);
-        let mut sets =
-            BTreeMap::from_iter(names.aliases.iter().map(|(name, net)| (name.clone(), vec![*net])));
+        let mut sets = BTreeMap::from_iter(
+            names.aliases.iter().filter_map(|(name, net)| Some((alias_set(name)?, vec![*net]))),
+        );
         sets.extend(names.sets.iter().filter_map(|(name, set)| Some((name.clone(), set.clone()?))));
 
         // A group refers to the imported sets by their names, but takes the values of aliases.

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use ipnet::{IpNet, Ipv4Subnets, Ipv6Subnets};
 
 use super::syntax::{File, UNREADABLE, without_comment};
-use super::{Loss, loss};
+use super::{Loss, alias_set, loss};
 use crate::rule::{
     Action, COMMENT_BYTES_MAX, Direction, ENTRIES_MAX, Name, Peer, Rule, parse_network,
 };
@@ -160,7 +160,8 @@ impl Names {
             match (scope, own) {
                 ("dc", Some(own)) if self.is_cluster => own?,
                 ("" | "guest", Some(own)) => own?,
-                ("" | "dc", _) => return Some(vec![Peer::Set(name)]),
+                ("" | "dc", _) if text.starts_with('+') => return Some(vec![Peer::Set(name)]),
+                ("" | "dc", _) => return Some(vec![Peer::Set(alias_set(&name)?)]),
                 _ => return None,
             }
         };

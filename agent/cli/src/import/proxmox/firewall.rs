@@ -2,9 +2,10 @@
 
 use peerage_api::ApiError;
 use peerage_api::firewall::{
-    ChangeFirewallDefinition, ChangeFirewallRules, DefinitionKind, GetFirewall, Name, Peer,
-    RuleChange,
+    ChangeFirewallDefinition, ChangeFirewallRules, Definition, DefinitionKind, GetFirewall, Name,
+    Peer, RuleChange,
 };
+use peerage_firewall::network_text;
 use peerage_firewall::pve::ClusterFirewall;
 
 use super::ConfigDir;
@@ -41,20 +42,13 @@ pub(super) async fn import_firewall(
         Ok(firewall) => firewall.definitions,
         Err(error) => return report.reject(FILE, error),
     };
-    let is_new = |kind: DefinitionKind, name: &Name, history: &History, report: &mut Report| {
-        let item = format!("firewall {kind} {name}");
-        if existing.iter().any(|known| known.kind == kind && known.name == name.as_str()) {
-            let is_ours = history.contains(&item);
-            let reason = if is_ours { "" } else { "the cluster has one of that name" };
-            report.record(if is_ours { Outcome::Unchanged } else { Outcome::Kept }, &item, reason);
-            return None;
-        }
-        (!history.was_removed(&item, report)).then_some(item)
-    };
 
     for (name, networks) in &sets {
-        let Some(item) = is_new(DefinitionKind::Set, name, history, report) else { continue };
-        let add = networks.iter().map(ToString::to_string).collect();
+        let add = Vec::from_iter(networks.iter().map(network_text));
+        let Some(item) = check_new((DefinitionKind::Set, name), &add, &existing, history, report)
+        else {
+            continue;
+        };
         let request = ChangeFirewallDefinition {
             kind: DefinitionKind::Set,
             name: name.clone(),
@@ -67,7 +61,12 @@ pub(super) async fn import_firewall(
         }
     }
     for (name, rules) in groups {
-        let Some(item) = is_new(DefinitionKind::Group, &name, history, report) else { continue };
+        let texts = Vec::from_iter(rules.iter().map(ToString::to_string));
+        let Some(item) =
+            check_new((DefinitionKind::Group, &name), &texts, &existing, history, report)
+        else {
+            continue;
+        };
         let mut peers = rules.iter().flat_map(|rule| &rule.peers);
         if let Some(peer) =
             peers.find(|peer| matches!(peer, Peer::Set(set) if !sets.contains_key(set)))
@@ -85,4 +84,30 @@ pub(super) async fn import_firewall(
         }
     }
     Ok(())
+}
+
+/// Returns the item's name in the report if it is to be added, and otherwise reports why not.
+fn check_new(
+    (kind, name): (DefinitionKind, &Name),
+    entries: &[String],
+    existing: &[Definition],
+    history: &History,
+    report: &mut Report,
+) -> Option<String> {
+    let item = format!("firewall {kind} {name}");
+    let Some(known) =
+        existing.iter().find(|known| known.kind == kind && known.name == name.as_str())
+    else {
+        return (!history.was_removed(&item, report)).then_some(item);
+    };
+    let rules = known.rules.iter().map(|listed| listed.rule.to_string());
+    if rules.chain(known.entries.clone()).eq(entries.iter().cloned()) {
+        report.record(Outcome::Unchanged, &item, "");
+    } else {
+        let reason = format!(
+            "it differs from Proxmox VE's: compare with `peerage firewall show {kind}:{name}`"
+        );
+        report.record(Outcome::Kept, &item, &reason);
+    }
+    None
 }

@@ -113,7 +113,9 @@ pub(crate) fn read_local_vm(
     let dir = ConfigDir(root.or(path.parent()).unwrap_or(path).into());
     let storages = Storages::read(&dir);
     let file_name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let mut firewall = root.map(|_| String::new());
+    // Proxmox VE creates that directory with the first rule, and a copy of /etc/pve may lack it.
+    let is_complete = dir.0.join("firewall").exists() || dir.0.join(".vmlist").exists();
+    let mut firewall = config.vmid(&file_name).filter(|_| is_complete).map(|_| String::new());
     for place in ["firewall/", ""] {
         let Some(name) = config.vmid(&file_name).map(|vmid| format!("{place}{vmid}.fw")) else {
             break;

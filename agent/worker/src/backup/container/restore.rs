@@ -26,6 +26,7 @@ use crate::container::record::{Record, Work};
 use crate::container::tree::Layout;
 use crate::container::{Containers, Root, check_files};
 use crate::error::{AtPath as _, damaged};
+use crate::firewall;
 use crate::new_guest::FinalState;
 use crate::operations::reused_uuid::reclaim_uuid;
 use crate::state::LockMode;
@@ -102,6 +103,10 @@ pub(super) fn restore(
     let (saved, stored) = read_backup(worker, id, source)?;
     let current = original.as_ref().map(|(record, _lock)| &record.spec);
     let mut plan = plan_restore(&containers, &saved.spec, current, options)?;
+    if current.is_none() {
+        plan.spec.firewall =
+            firewall::latest_switches(&worker.state, &plan.spec.id, plan.spec.firewall)?;
+    }
     let snapshot_count = 0;
     containers.fit_disk(&mut plan, saved.used_bytes, snapshot_count)?;
     info!(container = %plan.spec.id, backup = %id.backup, mode = ?worker.run_mode(), "restore planned");

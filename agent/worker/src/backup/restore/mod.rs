@@ -16,6 +16,7 @@ use super::backend::BackupSource;
 use super::contents::{Contents, DiskLocation, verify_and_read_contents};
 use super::remote::{Offer, receive_offer};
 use super::storage_thread::StorageThread;
+use crate::firewall;
 use crate::host::Host;
 use crate::lease::checks::check_spec;
 use crate::new_guest::FinalState;
@@ -90,6 +91,10 @@ fn restore_with(
     };
     let mut plan = plan_restore(&host, &source, adjusted_current.as_ref(), options)?;
     plan.warnings.extend(loss_warnings);
+    if adjusted_current.is_none() {
+        plan.spec.firewall =
+            firewall::latest_switches(&worker.state, &plan.spec.id, plan.spec.firewall)?;
+    }
     if let DiskLocation::OtherNode(needed_bytes) = location {
         for (index, fill) in &mut plan.fills {
             let bytes = needed_bytes.get(index).copied().unwrap_or(chains[index].size.0);

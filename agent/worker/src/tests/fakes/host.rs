@@ -212,6 +212,7 @@ impl HostSystem for FakeSystem {
         &self,
         _: &StateDir,
         _: &peerage_vm::container::ContainerSpec,
+        _: &[peerage_vm::container::Card],
     ) -> Result<()> {
         Ok(())
     }

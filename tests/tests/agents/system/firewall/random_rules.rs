@@ -187,7 +187,7 @@ fn run(seed: u64, rounds: usize) {
         }
     }
 
-    let mut source_port = 1024;
+    let mut source_port = 6000;
     let mut outcomes = [0; 2];
     for round in 0..rounds {
         shuffle(&mut segment, &mut rng);

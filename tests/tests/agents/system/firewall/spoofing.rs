@@ -93,13 +93,18 @@ fn guest_cannot_pass_for_another_or_for_a_router_unless_it_is_one() {
         let claim_gateway = || {
             shell(
                 &attacker,
-                "ip address add 10.9.0.1/32 dev eth0; ping -c 1 -W 0.1 -I 10.9.0.1 10.9.0.77; ip address delete 10.9.0.1/32 dev eth0",
+                "ip neighbour flush to 10.9.0.77; ip address add 10.9.0.1/32 dev eth0; ping -c 1 -W 0.1 -I 10.9.0.1 10.9.0.77; ip address delete 10.9.0.1/32 dev eth0",
             );
         };
         let sends_arp = segment
             .gets_through("ether saddr 02:00:00:00:00:01 arp saddr ip 10.9.0.1", claim_gateway);
         assert_eq!(sends_arp, is_router);
-        let use_other_mac = || drop(shell(&attacker, "ping -c 1 -W 0.1 -I fake 10.9.0.77; true"));
+        let use_other_mac = || {
+            drop(shell(
+                &attacker,
+                "ip neighbour flush dev fake; ping -c 1 -W 0.1 -I fake 10.9.0.77; true",
+            ))
+        };
         assert_eq!(segment.gets_through("arp saddr ip 10.9.1.2", use_other_mac), is_router);
         let serve_dhcp = || {
             UdpSocket::bind("0.0.0.0:67").unwrap().send_to(b"?", "10.9.0.4:68").unwrap();
@@ -194,4 +199,31 @@ fn connections_outlast_a_change_and_counters_name_the_rule() {
     }
     // The host's own traffic is not filtered.
     segment.wait_for_ping(STRANGER, "10.9.0.1");
+}
+
+#[test]
+fn guest_cannot_escape_a_drop_with_a_new_address() {
+    let Some(mut segment) = Segment::new(2) else { return };
+    segment.switches(ATTACKER).anti_spoofing = true;
+    let from_attacker = Rule {
+        peers: vec![uuid(ATTACKER).parse().unwrap()],
+        ..Rule::new(Action::Drop, Direction::In)
+    };
+    segment.policy.settings.rules = vec![from_attacker].into();
+    segment.load();
+    let commands =
+        "address add 10.9.0.50/24 dev eth0\naddress add fd09::50/64 dev eth0 nodad preferred_lft 0";
+    segment.places[ATTACKER].run_ip(commands).unwrap();
+    segment.wait_for_ping(ATTACKER, "fd09::4");
+    assert!(
+        !segment.pings(ATTACKER, "-I 10.9.0.50 10.9.0.3")
+            && !segment.pings(ATTACKER, "-I fd09::50 fd09::3")
+    );
+
+    // Once it holds the address, that works wherever the rule does not apply.
+    segment.host.guests[ATTACKER - 1].addresses.push("10.9.0.50".parse().unwrap());
+    segment.publish_claims();
+    segment.load();
+    segment.wait_for_ping(ATTACKER, "-I 10.9.0.50 10.9.0.4");
+    assert!(!segment.pings(ATTACKER, "-I 10.9.0.50 10.9.0.3"));
 }

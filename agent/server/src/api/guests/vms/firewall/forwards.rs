@@ -44,14 +44,16 @@ impl Serve<ListPortForwards> for Agent {
                 Some((_, listed)) => (listed.state, listed.problem.clone()),
                 None => (ForwardState::Unknown, None),
             };
+            let guest = names.find_guest(&forward.guest);
             list.push(ListedForward {
                 node: self.node_name(&node),
                 node_id: forward.node.clone(),
                 protocol: forward.protocol,
                 port: forward.port,
-                guest: names.of_guest(&forward.guest),
+
                 guest_port: forward.guest_port,
-                address: forward.target.as_ref().map(|target| target.address),
+                address: guest.as_ref().and(forward.target.as_ref()).map(|target| target.address),
+                guest: guest.unwrap_or_default(),
                 state,
                 problem,
             });
@@ -156,13 +158,16 @@ impl Serve<RemovePortForward> for Agent {
 
 impl Agent {
     fn observe_forward(&self, forward: &PortForward) -> (ForwardState, Option<String>) {
-        if forward.target.is_none() {
+        let Some(target) = &forward.target else {
             return (
                 ForwardState::Pending,
                 Some("the guest has no IPv4 address on a vnet now".to_owned()),
             );
-        }
+        };
         match self.programs.forward_state(forward) {
+            NetworkState::Active if !target.node.parse().is_ok_and(|node| self.is_online(node)) => {
+                (ForwardState::Failed, Some("the guest's node is offline".to_owned()))
+            }
             NetworkState::Active => (ForwardState::Active, None),
             NetworkState::Pending => (ForwardState::Pending, None),
             NetworkState::Failed(why) => (ForwardState::Failed, Some(why)),

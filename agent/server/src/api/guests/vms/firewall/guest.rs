@@ -26,7 +26,14 @@ impl Serve<GetGuestFirewall> for Agent {
     async fn serve(&self, caller: &Caller, request: GetGuestFirewall) -> ApiResult<GuestFirewall> {
         let uuid = request.uuid.to_string();
         let observed = match self.resolve_target(&request.node)? {
-            Target::There(other) if self.lacks_firewall(other.id) => Ok(None),
+            Target::There(other) if self.lacks_firewall(other.id) => {
+                let is_filtered = self.vms.firewall_facts().await?.is_filtered(&uuid);
+                if is_filtered {
+                    Err(refused_error("its node is too old, and filters nothing"))
+                } else {
+                    Ok(None)
+                }
+            }
             Target::There(other) => {
                 let request = GetGuestFirewall { node: other.id.to_string(), ..request };
                 match self.ask(caller, other, &request).await {
@@ -156,7 +163,7 @@ fn find_warnings(names: &Names<'_>, uuid: &str, switches: Switches) -> Vec<Strin
         warnings.push(match holder.filter(|holder| *holder != uuid) {
             Some(holder) => format!(
                 "{name} cannot use its {what}, because {} had it first: give one of them another",
-                names.of_guest(holder)
+                names.find_guest(holder).unwrap_or("another guest".to_owned())
             ),
             None => format!(
                 "{name} cannot use its {what}, which belongs to a gateway, a node or another vnet"
@@ -297,7 +304,7 @@ impl Agent {
         Ok(())
     }
 
-    fn is_online(&self, node: NodeId) -> bool {
+    pub(super) fn is_online(&self, node: NodeId) -> bool {
         let mut nodes = self.all_nodes().into_iter();
         nodes.any(|known| known.id == node && known.state == MemberState::Alive)
     }

@@ -75,17 +75,18 @@ pub(super) struct Names<'n> {
 impl Names<'_> {
     /// Returns the name of a guest, or its UUID if it is gone, or the caller may not see it.
     pub(super) fn of_guest(&self, uuid: &str) -> String {
-        match (self.facts.latest(uuid), uuid.parse::<VmId>()) {
-            (Some((node, claims)), Ok(id))
-                if !claims.name.is_empty()
-                    && self.visibility.is_allowed(AUDIT.on(vm_resource(node, &id))) =>
-            {
-                // The name of an adopted VM can be any text, and a rule must still read back.
-                let is_readable = format!("guest:{}", claims.name).parse::<Peer>().is_ok();
-                if is_readable { claims.name.clone() } else { uuid.to_owned() }
-            }
-            _ => uuid.to_owned(),
-        }
+        // The name of an adopted VM can be any text, and a rule must still read back.
+        let name =
+            self.find_guest(uuid).filter(|name| format!("guest:{name}").parse::<Peer>().is_ok());
+        name.unwrap_or_else(|| uuid.to_owned())
+    }
+
+    /// Returns the name of a guest that the caller may see.
+    pub(super) fn find_guest(&self, uuid: &str) -> Option<String> {
+        let (node, claims) = self.facts.latest(uuid)?;
+        let is_visible =
+            self.visibility.is_allowed(AUDIT.on(vm_resource(node, &uuid.parse::<VmId>().ok()?)));
+        is_visible.then(|| claims.name.clone())
     }
 
     fn of_rule(&self, stored: &Rule) -> Rule {

@@ -4,7 +4,8 @@ use std::net::IpAddr;
 
 use peerage_access_proto::Caller;
 use peerage_api::firewall::{
-    DefinitionKind, Direction, FirewallDecision, FirewallError, FirewallTest, Origin, TestFirewall,
+    DefinitionKind, Direction, FirewallDecision, FirewallError, FirewallTest, Origin, Service,
+    TestFirewall,
 };
 use peerage_api::{ApiResult, AtField as _};
 use peerage_firewall::{Decision, Endpoint, Reason};
@@ -35,6 +36,12 @@ impl Serve<TestFirewall> for Agent {
                 FirewallError::Missing(DefinitionKind::Service, request.service.to_string());
             return Err(firewall_error(missing).at("service"));
         };
+
+        if matches!(request.service, Service::Ports(ports) if ports.has_several()) {
+            return Err(
+                bad_request("a connection has one port: name it, as in tcp/22").at("service")
+            );
+        }
 
         let is_possible = |is_ipv4: &bool| {
             let has_family = |end: &End| {

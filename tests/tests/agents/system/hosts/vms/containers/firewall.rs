@@ -1,6 +1,10 @@
 //! The firewall and port forwards, as users meet them, on containers that send real packets.
 
+use std::net::UdpSocket;
+use std::time::Duration;
+
 use peerage_tests::hosts::{Host, Site};
+use peerage_tests::wait::{LATER, eventually};
 
 use super::site::{Engine, TINY, container_site, inside, wait_until_applied};
 use crate::system::hosts::vms::site::{prints, refuses, run, try_run, wait_for};
@@ -164,6 +168,7 @@ mod long {
         );
         refuses(&site[0], "peerage guest start db", "its firewall cannot be loaded");
         wait_for(&site[0], "peerage status", "firewall cannot be loaded");
+        run(&site[0], "peerage guest set db --memory 96M; peerage guest set web --memory 96M");
         run(&site[0], "mv /srv/nft /usr/sbin; peerage guest start db");
     }
 
@@ -200,5 +205,69 @@ mod long {
             "peerage pool remove team --yes",
             "a firewall rule of the Data Center names the pool",
         );
+    }
+
+    #[test]
+    fn recovered_container_has_its_latest_options_and_its_copy_the_restricting_tags() {
+        let Some(mut site) = site_with_guests() else { return };
+        run(&site[0], "peerage guest backup db --storage san; peerage guest set db --firewall true
+            peerage guest tag web --add customer --add blue; peerage firewall drop tag:customer smtp --out
+            peerage guest clone web copy");
+        prints(&site[0], "peerage firewall show copy", "drop out smtp");
+        prints(
+            &site[0],
+            "peerage guest list tag:blue --json | grep -o '\"copy\"' || echo none",
+            "none",
+        );
+        wait_for(&site[0], "peerage firewall test web db ssh", "no rule allows it");
+
+        site[1].power_cut();
+        wait_for(
+            &site[0],
+            "peerage guest restore san/db pve-1/db --owner-is-off --yes --start",
+            "restored",
+        );
+        prints(&site[0], "peerage guest hardware pve-1/db | tr -s ' '", "firewall on");
+
+        // A damaged record stops no other guest.
+        run(
+            &site[0],
+            "echo { >/var/lib/peerage-vms/$(ls /var/lib/peerage-vms | grep -m 1 container$ | sed 's/^......../00000000/')",
+        );
+        run(
+            &site[0],
+            "peerage firewall allow pve-1/db ping; peerage guest kill pve-1/db; peerage guest start pve-1/db",
+        );
+        wait_for(&site[0], &inside("web", "ping -c 1 -W 1 10.7.0.6"), "1 packets received");
+    }
+
+    #[test]
+    fn fragmented_replies_return_through_a_forward_on_another_node() {
+        let Some(mut site) = site_with_guests() else { return };
+        run(&site[0], "peerage network forward add pve-1 udp/9000 db:9");
+        wait_for(&site[0], "peerage network forward list", "active");
+        let pid = run(&site[1], "pgrep -o httpd");
+        let namespace = std::fs::File::open(site[1].path(&format!("/proc/{pid}/ns/net"))).unwrap();
+        let server = std::thread::scope(|scope| {
+            let inside = scope.spawn(|| {
+                rustix::thread::move_into_link_name_space(
+                    std::os::fd::AsFd::as_fd(&namespace),
+                    None,
+                )
+                .unwrap();
+                UdpSocket::bind("0.0.0.0:9").unwrap()
+            });
+            inside.join().unwrap()
+        });
+        let client = site.network().host(0).run_inside(|| UdpSocket::bind("0.0.0.0:0").unwrap());
+        for socket in [&server, &client] {
+            socket.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
+        }
+        let exchange = || {
+            client.send_to(b"?", (FIRST_HOST, 9000))?;
+            server.send_to(&[0; 4000], server.recv_from(&mut [0])?.1)?;
+            client.recv(&mut [0; 5000])
+        };
+        assert_eq!(eventually("the reply arrives", LATER, exchange), 4000);
     }
 }
