@@ -35,6 +35,9 @@ use crate::hypervisor::{
     BACKUP_JOB_TIMEOUT, BackupJobs, Hypervisor, LiveChanges, LiveMigration, SNAPSHOT_TIMEOUT,
 };
 
+/// Where libvirt keeps the status and the PID of each running domain.
+pub(crate) const QEMU_RUNTIME_DIR: &str = "/run/libvirt/qemu";
+
 /// The first start of a VM with a TPM generates keys, which can take a minute.
 const CALL_TIMEOUT: Duration = Duration::from_secs(180);
 /// systemd forces a shutdown after 30 minutes.
@@ -420,7 +423,7 @@ impl LiveMigration for Libvirt {
 
 /// Returns the process of a running domain.
 pub(crate) fn qemu_pid(name: &str) -> Option<Pid> {
-    read_pid_file(format!("/run/libvirt/qemu/{}", pid_file_name(name)))
+    read_pid_file(format!("{QEMU_RUNTIME_DIR}/{}", pid_file_name(name)))
 }
 
 /// Returns whether a VM's QEMU was started to receive a migration, or `true` if that is unknown.

@@ -13,13 +13,15 @@ use peerage_guest::vm::{
     OwnershipRequest, VmDetails, VmErrorKind, VmEvent, VmId, VmOutcome, VmRequest,
 };
 use peerage_helper::storage::ceph::Urgency;
-use peerage_helper::vms::{WorkerInput, create_state_dir, read_policy, state_dir};
+use peerage_helper::vms::{
+    RECORD_EXTENSION, WorkerInput, create_state_dir, read_policy, state_dir,
+};
 use peerage_inventory::Kind;
 use peerage_vm::{Result, fail};
 
 use crate::backend::backend_for;
 use crate::channel::Channel;
-use crate::error::AtPath as _;
+use crate::error::{AtPath as _, OrLog as _};
 use crate::hypervisor::SNAPSHOT_TIMEOUT;
 use crate::libvirt::Libvirt;
 use crate::new_guest::Disks;
@@ -131,7 +133,13 @@ pub(crate) fn dispatch(
         VmRequest::JudgeBoot(verdict) => {
             verdict::store(&worker.state, &verdict).map(VmOutcome::AwaitingVerdict)
         }
-        VmRequest::Firewall(request) => firewall::serve(worker, *request).map(VmOutcome::Firewall),
+        VmRequest::Firewall(request) => {
+            // A hook of release 0.4 does not report that a VM has ended.
+            if !worker.state.list(RECORD_EXTENSION)?.is_empty() {
+                worker.system.install_hook(&worker.state).or_log("cannot update libvirt's hook");
+            }
+            firewall::apply(&worker.state, &worker.channel, *request).map(VmOutcome::Firewall)
+        }
         VmRequest::CheckDisks(location) => {
             observe::check_disks(worker, &location).map(VmOutcome::DiskFaults)
         }

@@ -6,9 +6,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use peerage_access_proto::{Privilege, Resource};
+pub use peerage_firewall::pve::ClusterFirewall;
 pub use peerage_firewall::{
     Action, DefinitionKind, Direction, DropReason, FirewallError, Name, Origin, Peer, RecentDrop,
-    Rule, RuleChange, Service, Switches, parse_card, parse_services,
+    Rule, RuleChange, Service, Switches, network_text, parse_card, parse_services,
 };
 use peerage_guest::vm::VmId;
 use schemars::JsonSchema;

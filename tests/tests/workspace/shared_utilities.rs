@@ -50,6 +50,8 @@ fn processes_are_run_only_by_the_runner() {
         "agent/worker/src/storage/rbd/writer.rs",
         // It reads the events of a VM for as long as that has a restored disk.
         "agent/worker/src/reboot/watcher.rs",
+        // It owns the failsafe table for as long as the guard runs.
+        "agent/worker/src/firewall/guard.rs",
         // restic runs for as long as a restore or an upload, and needs SIGINT to remove its lock.
         "agent/worker/src/backup/offsite/mount.rs",
         "agent/worker/src/backup/offsite/upload.rs",

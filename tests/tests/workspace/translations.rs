@@ -27,6 +27,7 @@ const SKIPPED: &[&str] = &[
     "agent/store/src/tests/crash.rs",
     "agent/store/src/tests/suite.rs",
     "agent/web/src/operations.rs",
+    "proto/firewall/src/nft",
     "proto/settings/src/sections",
     "proto/settings/src/presentation",
     "agent/server/src/monitoring/metrics.rs",

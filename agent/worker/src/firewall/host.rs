@@ -22,10 +22,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::RUN_DIR;
-use crate::container::record::Record;
 use crate::error::{AtPath as _, optional, run};
+use crate::libvirt::QEMU_RUNTIME_DIR;
 use crate::state::StateDir;
-use crate::system::{HostSystem as _, LocalSystem};
 
 /// After this time, libvirt's daemon has died during a start, and will not run the hook.
 const START_MAX: Duration = Duration::from_secs(3600);
@@ -80,8 +79,8 @@ pub(super) fn observe(state: &StateDir, policy: &Policy) -> Result<Host> {
         }
     }
     for id in state.list(CONTAINER_EXTENSION)? {
-        let mut guest = match Record::read(state, &id) {
-            Ok(Some(record)) if !record.spec.template => describe_container(&record.spec),
+        let mut guest = match read_container_spec(state, &id) {
+            Ok(Some(spec)) if !spec.template => describe_container(&spec),
             Ok(_) => continue,
             Err(_) => describe_damaged(&id, policy),
         };
@@ -100,6 +99,14 @@ pub(super) fn observe(state: &StateDir, policy: &Policy) -> Result<Host> {
     }
     host.guests.sort_by(|a, b| a.uuid.cmp(&b.uuid));
     Ok(host)
+}
+
+pub(super) fn read_container_spec(state: &StateDir, id: &VmId) -> Result<Option<ContainerSpec>> {
+    #[derive(Deserialize)]
+    struct SpecField {
+        spec: ContainerSpec,
+    }
+    Ok(state.read_json::<SpecField>(id, CONTAINER_EXTENSION)?.map(|record| record.spec))
 }
 
 /// Describes a guest whose record cannot be read. It keeps its rules, and stops no other guest.
@@ -158,8 +165,8 @@ fn routers() -> Result<Vec<IpAddr>> {
 /// Reads the tap devices of the running VMs from libvirt's status files.
 fn read_taps(devices: &[Device]) -> BTreeMap<VmId, Vec<TapPort>> {
     let existing = BTreeSet::from_iter(devices.iter().map(|device| device.ifname.as_str()));
-    let directory = format!("{}/qemu", LocalSystem.runtime_dir());
-    let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    let paths =
+        fs::read_dir(QEMU_RUNTIME_DIR).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut taps = BTreeMap::new();
     for path in paths.filter(|path| path.extension().is_some_and(|extension| extension == "xml")) {
         if let Some((id, mut ports)) =

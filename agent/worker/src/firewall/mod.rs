@@ -16,7 +16,7 @@ use peerage_firewall::nft::{Ruleset, counters_query, parse_counters};
 use peerage_firewall::{FirewallReport, FirewallRequest, LocalGuest, Policy, Switches};
 use peerage_guest::vm::{VmErrorKind, VmId};
 use peerage_helper::program::run_with;
-use peerage_helper::vms::{CONTAINER_EXTENSION, RECORD_EXTENSION};
+use peerage_helper::vms::CONTAINER_EXTENSION;
 use peerage_vm::container::{Card, ContainerSpec};
 use peerage_vm::domain::Domain;
 use peerage_vm::format::{FIREWALL_FORMAT, NEWEST_FORMAT};
@@ -26,11 +26,9 @@ use serde::{Deserialize, Serialize};
 
 pub use self::guard::{FIREWALL_GUARD, firewall_guard_main};
 use self::kernel::{Check, Loaded};
-use crate::container::record::Record;
+use crate::channel::Channel;
 use crate::error::{AtPath as _, OrLog as _, optional, run};
-use crate::migration;
-use crate::state::{StateDir, durable};
-use crate::worker::Worker;
+use crate::state::{StateDir, durable, migration_journal};
 
 /// The name of the policy's file in the state directory.
 const POLICY_FILE: &str = "firewall.policy";
@@ -45,15 +43,14 @@ pub(crate) struct StoredPolicy {
 }
 
 /// Stores the agent's policy, loads it, and reports what is in force.
-pub(crate) fn serve(worker: &Worker, request: FirewallRequest) -> Result<FirewallReport> {
-    let state = &worker.state;
-    // A hook of release 0.4 does not report that a VM has ended.
-    if !state.list(RECORD_EXTENSION)?.is_empty() {
-        worker.system.install_hook(state).or_log("cannot update libvirt's hook");
-    }
+pub(crate) fn apply(
+    state: &StateDir,
+    channel: &Channel,
+    request: FirewallRequest,
+) -> Result<FirewallReport> {
     let _lock = kernel::lock()?;
     // A request that the agent has given up must not replace a later policy.
-    worker.channel.check_cancelled()?;
+    channel.check_cancelled()?;
     let policy = match request.policy {
         Some(policy) => store_policy(state, policy)?,
         None => read_policy(state)?,
@@ -72,7 +69,7 @@ pub(crate) fn serve(worker: &Worker, request: FirewallRequest) -> Result<Firewal
     }
 
     // A guest's addresses are its former node's to publish, until the handover.
-    let mut migrations = migration::list(state)?;
+    let mut migrations = migration_journal::list(state)?;
     migrations.retain(|migration| !migration.phase.is_of_source() && !migration.phase.is_owner());
     report.guests = host.guests;
     report
@@ -227,10 +224,9 @@ pub(crate) fn load_at_boot(state: &StateDir) -> Result<Vec<VmId>> {
     let policy = read_policy(state);
     let mut filtered = Vec::new();
     for id in state.list(CONTAINER_EXTENSION)? {
-        let Ok(Some(record)) = Record::read(state, &id) else { continue };
-        let is_open = policy
-            .as_ref()
-            .is_ok_and(|policy| !policy.is_filtered(id.as_str(), record.spec.firewall));
+        let Ok(Some(spec)) = host::read_container_spec(state, &id) else { continue };
+        let is_open =
+            policy.as_ref().is_ok_and(|policy| !policy.is_filtered(id.as_str(), spec.firewall));
         if !is_open {
             filtered.push(id);
         }

@@ -174,7 +174,7 @@ pub(crate) fn running_vms() -> BTreeSet<VmId> {
 
 /// Lists the processes in libvirt's PID files by their `-uuid`, since a domain can be renamed.
 fn list_qemus() -> impl Iterator<Item = (VmId, Pid)> {
-    let entries = fs::read_dir(format!("{RUNTIME_DIR}/qemu")).into_iter().flatten().flatten();
+    let entries = fs::read_dir(libvirt::QEMU_RUNTIME_DIR).into_iter().flatten().flatten();
     entries.filter_map(|entry| {
         let path = entry.path();
         if path.extension()? != "pid" {
@@ -189,7 +189,7 @@ fn list_qemus() -> impl Iterator<Item = (VmId, Pid)> {
 /// Returns whether libvirt's status files show a process as the QEMU of a domain other than `id`.
 pub(crate) fn is_qemu_of_another(pid: Pid, id: &VmId) -> bool {
     let pid_attribute = format!(" pid='{}'", pid.as_raw_nonzero());
-    let entries = fs::read_dir(format!("{RUNTIME_DIR}/qemu")).into_iter().flatten().flatten();
+    let entries = fs::read_dir(libvirt::QEMU_RUNTIME_DIR).into_iter().flatten().flatten();
     let paths = entries.map(|entry| entry.path());
     paths.filter(|path| path.extension().is_some_and(|extension| extension == "xml")).any(|path| {
         let xml = fs::read_to_string(path).unwrap_or_default();

@@ -14,12 +14,10 @@ use rustix::fs::{XattrFlags, getxattr, lsetxattr};
 use tracing::warn;
 
 use super::HostSystem;
+use crate::libvirt::QEMU_RUNTIME_DIR;
 
 const LABEL_ATTRIBUTE: &str = "security.selinux";
 const LABEL_BYTES_MAX: usize = 1024;
-
-/// A directory in which the policy lets QEMU create and use sockets.
-const QEMU_RUNTIME_DIR: &str = "/run/libvirt/qemu";
 
 /// QEMU may connect to a socket with this context (libvirt's `migration.rst`, "Migration using only
 /// UNIX sockets").
@@ -38,6 +36,7 @@ const MODE_FILE: &str = "/sys/fs/selinux/enforce";
 pub(crate) fn label_socket_dir(dir: &str) {
     let mut label = [0; LABEL_BYTES_MAX];
     // Without SELinux there is no label.
+    // The policy lets QEMU create and use sockets in this directory.
     let Ok(length) = getxattr(QEMU_RUNTIME_DIR, LABEL_ATTRIBUTE, &mut label) else { return };
     if let Err(error) = lsetxattr(dir, LABEL_ATTRIBUTE, &label[..length], XattrFlags::empty()) {
         warn!(dir, %error, "cannot set the SELinux label");

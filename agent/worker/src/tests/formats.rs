@@ -133,7 +133,8 @@ fn describe_stored_types() -> BTreeSet<String> {
 /// Returns the lines of the structs and enums of this name, without their visibility. Relies on
 /// rustfmt: an item ends with a semicolon, or with a brace that is not indented.
 fn declaration(name: &str) -> Vec<&'static str> {
-    let heads = [format!("struct {name} "), format!("struct {name}("), format!("enum {name} ")];
+    let heads =
+        ["struct _ ", "struct _(", "struct _<", "enum _ "].map(|head| head.replace('_', name));
     let mut found = Vec::new();
     for source in SOURCES {
         let mut item: Vec<&str> = Vec::new();

@@ -2,11 +2,9 @@
 
 use peerage_api::ApiError;
 use peerage_api::firewall::{
-    ChangeFirewallDefinition, ChangeFirewallRules, Definition, DefinitionKind, GetFirewall, Name,
-    Peer, RuleChange,
+    ChangeFirewallDefinition, ChangeFirewallRules, ClusterFirewall, Definition, DefinitionKind,
+    GetFirewall, Name, Peer, RuleChange, network_text,
 };
-use peerage_firewall::network_text;
-use peerage_firewall::pve::ClusterFirewall;
 
 use super::ConfigDir;
 use crate::Client;

@@ -110,8 +110,11 @@ impl Serve<ChangeFirewallDefinition> for Agent {
         let committed = self.commit_with_result(caller, move |replica, _| {
             let settings = Settings::read(replica);
             let edit = settings.definition_edit(replica, (kind, &name), &add, &remove);
-            let verb = if settings.has(kind, &name) { "saved" } else { "created" };
-            let message = format!("the {kind} {name} was {verb}");
+            let message = if settings.has(kind, &name) {
+                format!("the {kind} {name} was saved")
+            } else {
+                format!("the {kind} {name} was created")
+            };
             Ok((
                 FirewallChange { message, warnings: Vec::new() },
                 vec![edit.map_err(firewall_error)?],

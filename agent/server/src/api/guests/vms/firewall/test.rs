@@ -139,12 +139,16 @@ fn describe(
             )
         }
     };
-    let way = if decision.direction == Direction::Out { "out of" } else { "into" };
-    let verb = if decision.allows() { "passes" } else { "is dropped" };
+    let message = match (decision.direction, decision.allows()) {
+        (Direction::In, true) => format!("{service} into {name} passes: {why}"),
+        (Direction::In, false) => format!("{service} into {name} is dropped: {why}"),
+        (Direction::Out, true) => format!("{service} out of {name} passes: {why}"),
+        (Direction::Out, false) => format!("{service} out of {name} is dropped: {why}"),
+    };
     FirewallDecision {
         guest: name.clone(),
         direction: decision.direction,
-        message: format!("{service} {way} {name} {verb}: {why}"),
+        message,
         service,
         is_allowed: decision.allows(),
         rule,

@@ -12,11 +12,11 @@ use crate::system::hosts::vms::site::{prints, refuses, run, try_run, wait_for};
 const FIRST_HOST: &str = "10.77.0.1";
 const SECOND_HOST: &str = "10.77.0.2";
 
-const SERVE: &str =
+pub(super) const SERVE: &str =
     "echo hello >/srv/index.html; for port in 22 80; do httpd -p $port -h /srv; done";
 
 /// Returns two hosts with the subnet 10.7.0.0/24, `web` at .5 on the first, and `db` at .6 on the second.
-fn site_with_guests() -> Option<Site> {
+pub(super) fn site_with_guests() -> Option<Site> {
     let site = container_site(Engine::Lxd, 2)?;
     run(
         &site[0],
@@ -36,7 +36,7 @@ fn site_with_guests() -> Option<Site> {
     Some(site)
 }
 
-fn fetch(guest: &str, address: &str) -> String {
+pub(super) fn fetch(guest: &str, address: &str) -> String {
     inside(guest, &format!("timeout 2 wget -qO- http://{address}/ || echo dropped"))
 }
 
@@ -103,7 +103,7 @@ fn rules_follow_tags_survive_a_flush_and_move_with_their_guest() {
     let published = format!("{FIRST_HOST}:8080");
     run(first, &format!("peerage firewall allow db ssh --from {FIRST_HOST}"));
     fetch_on_host(first, &published, "hello");
-    prints(
+    wait_for(
         second,
         "peerage network forward list | tr -s ' '",
         "pve-1 tcp/8080 db:22 10.7.0.6 active",

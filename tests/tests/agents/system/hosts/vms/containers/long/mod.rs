@@ -14,6 +14,8 @@ macro_rules! with_each_engine {
 
 mod crashes;
 mod disks;
+mod firewall_import;
+mod firewall_pages;
 mod full_storage;
 mod health;
 mod host_access;
