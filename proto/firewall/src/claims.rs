@@ -10,7 +10,7 @@ use peerage_crdt::{Edit, Path, Replica};
 use peerage_settings::system_record;
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::LocalGuest;
+use crate::local_guest::LocalGuest;
 use crate::switches::Switches;
 
 const RECORDS: &str = "@firewall/claims/";

@@ -1,7 +1,6 @@
 //! Why a rule or a definition is invalid.
 
-use crate::rule::{COMMENT_BYTES_MAX, ENTRIES_MAX};
-use crate::settings::{DefinitionKind, RULES_MAX};
+use crate::limits::{COMMENT_BYTES_MAX, DefinitionKind, ENTRIES_MAX, RULES_MAX};
 
 /// Why a rule or a definition is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -10,6 +10,9 @@
 mod claims;
 mod error;
 mod evaluation;
+mod limits;
+mod local_guest;
+mod name;
 pub mod nft;
 mod ownership;
 mod policy;
@@ -25,16 +28,16 @@ mod tests;
 pub use claims::{AddressClaims, Claim, ClaimKind, is_link_local, link_local_address};
 pub use error::FirewallError;
 pub use evaluation::{Decision, Endpoint, Reason};
+pub use limits::DefinitionKind;
+pub use local_guest::{LocalCard, LocalGuest};
+pub use name::Name;
 pub use ownership::{Networks, Ownership};
 pub use policy::{EffectiveRule, Member, Origin, Policy};
-pub use protocol::{
-    DropReason, FirewallReport, FirewallRequest, GuestCounters, LocalCard, LocalGuest, RecentDrop,
-};
-pub use rule::{Action, Direction, Name, Peer, Rule, network_text, parse_card, parse_network};
+pub use protocol::{DropReason, FirewallReport, FirewallRequest, GuestCounters, RecentDrop};
+pub use rule::{Action, Direction, Peer, Rule, network_text, parse_card, parse_network};
 pub use service::{Ports, Service, built_in_services, parse_services};
 pub use settings::{
-    DefinitionKind, List, RECORDS, RuleChange, Scope, Settings, removed_guest_edits, restore_edits,
-    untrusted_rules,
+    List, RECORDS, RuleChange, Scope, Settings, removed_guest_edits, restore_edits, untrusted_rules,
 };
 pub use switches::Switches;
 

@@ -7,8 +7,9 @@ use ipnet::IpNet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::name::Name;
 use crate::ownership::Ownership;
-use crate::rule::{Action, Direction, Name, Peer, Rule};
+use crate::rule::{Action, Direction, Peer, Rule};
 use crate::service::Ports;
 use crate::settings::Settings;
 use crate::switches::Switches;

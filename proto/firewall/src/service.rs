@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::error::FirewallError;
-use crate::rule::Name;
+use crate::name::{Name, convert_as_text};
 
 pub(crate) const ICMP: u8 = 1;
 pub(crate) const TCP: u8 = 6;
@@ -151,7 +151,7 @@ impl fmt::Display for Service {
     }
 }
 
-crate::rule::convert_as_text!(Ports, Service);
+convert_as_text!(Ports, Service);
 
 /// Parses services with commas or spaces between them. `any` stands for all, which a rule has as none.
 ///

@@ -9,7 +9,6 @@
 //! Each list is one field, so concurrent edits conflict instead of mixing their orders.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use ipnet::IpNet;
 use peerage_crdt::{Document, Edit, Path, Replica};
@@ -19,7 +18,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::error::FirewallError;
-use crate::rule::{Action, Name, Peer, Rule, network_text, parse_network};
+use crate::limits::{DefinitionKind, RULES_MAX};
+use crate::name::Name;
+use crate::rule::{Action, Peer, Rule, network_text, parse_network};
 use crate::service::{Ports, Service, built_in_ports};
 
 /// The path prefix of all records of the firewall.
@@ -35,33 +36,7 @@ struct Stored<T> {
     entries: T,
 }
 
-/// Maximum number of rules in one list.
-pub(crate) const RULES_MAX: usize = 500;
-
-/// A kind of thing that rules refer to by name.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
-#[serde(rename_all = "snake_case")]
-#[schemars(rename = "FirewallDefinitionKind")]
-pub enum DefinitionKind {
-    /// A list of rules.
-    Group,
-    /// A list of addresses and networks.
-    Set,
-    /// A list of ports.
-    Service,
-}
-
 impl DefinitionKind {
-    pub(crate) fn entries_max(self) -> usize {
-        match self {
-            Self::Group => RULES_MAX,
-            Self::Set => 20_000,
-            Self::Service => 256,
-        }
-    }
-
     fn path(self, name: &Name) -> Path {
         system_record::path(&format!("{RECORDS}{self}/{name}"))
     }
@@ -69,16 +44,6 @@ impl DefinitionKind {
     /// Returns the edit that removes a definition.
     pub fn removal(self, name: &Name) -> (Path, Edit) {
         system_record::remove(self.path(name))
-    }
-}
-
-impl fmt::Display for DefinitionKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Group => "group",
-            Self::Set => "set",
-            Self::Service => "service",
-        })
     }
 }
 

@@ -7,8 +7,8 @@ use peerage_cluster::roster::Member;
 use sha2::{Digest, Sha256};
 
 use super::claims::Claims;
-use super::encryption::Encryption;
-use super::forwards::PortForward;
+use super::encryption_records::Encryption;
+use super::forward_records::PortForward;
 use super::storage_servers::Service;
 
 /// A member of the cluster.

@@ -17,7 +17,9 @@ mod dhcp;
 mod documents;
 mod elements;
 mod encryption;
+mod encryption_records;
 mod firewall;
+mod forward_records;
 mod forwards;
 mod gateways;
 mod leases;
@@ -43,9 +45,11 @@ pub use documents::{
     Documents, RECORDS, SECTION, bridge_names, guest_bridges, nodes_by_document, subnets_by_vnet,
 };
 pub use elements::Element;
-pub use encryption::{Encryption, encryption_edits};
+pub use encryption::encryption_edits;
+pub use encryption_records::Encryption;
 pub use firewall::{forward_rules, guard_table, nft_tables};
-pub use forwards::{FORWARD_RECORDS, ForwardTarget, PortForward, RETURN_TABLE};
+pub use forward_records::{FORWARD_RECORDS, ForwardTarget, PortForward};
+pub use forwards::RETURN_TABLE;
 pub use gateways::small_mtu_problem;
 pub use leases::{claims_edit, next_claims, parse_leases, read_claims};
 pub use monitor::{CHECK_INTERVAL, TunnelMonitor, TunnelState};

@@ -7,8 +7,8 @@ use sha2::{Digest, Sha256};
 use super::cluster::Cluster;
 use super::conflicts::conflicts_of;
 use super::documents::{self, Document, Documents, Kind, Parsed, SECTION, Vnet};
-use super::encryption::{Stage, encrypted_name};
-use super::forwards::PortForward;
+use super::encryption_records::{Stage, encrypted_name};
+use super::forward_records::PortForward;
 use super::leases::Pool;
 use super::plan::{
     ETHERNET_MTU, Keyword, Link, LinkKind, LinkName, Plan, VLAN_TAG_BYTES, encryption_overhead,

@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 
 use super::cluster::Host;
 use super::documents::{self, Document, Documents, Kind, Parsed, RECORDS, Record, SECTION};
-use super::encryption::{Encryption, vnets_of, wants_encryption, zone_edit};
+use super::encryption::{vnets_of, wants_encryption};
+use super::encryption_records::{Encryption, zone_edit};
 use super::plan::{ETHERNET_MTU, LinkName, encryption_overhead, vxlan_overhead};
 use super::tunnels::{configured_family, named_hosts, prefers_ipv6};
 

@@ -13,8 +13,8 @@ use peerage_vm::{Result, fail};
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
-use super::{RUN_DIR, guard};
-use crate::error::{AtPath as _, OrLog as _, optional, run};
+use super::RUN_DIR;
+use crate::error::{AtPath as _, optional, run};
 use crate::state::{LockMode, StateDir};
 
 /// libvirt's hook tests for this file.
@@ -90,9 +90,7 @@ pub(super) fn load(policy: &Policy, mut host: Host, check: Check) -> Result<Rule
     if intact.as_ref().is_none_or(|loaded| loaded.summary != ruleset.summary) {
         replace(intact.as_ref(), &ruleset, host.tracking)?;
     }
-    if !ruleset.summary.tables().is_empty() {
-        guard::ensure_running().or_log("cannot start the guard of the firewall");
-    }
+
     Ok(ruleset)
 }
 

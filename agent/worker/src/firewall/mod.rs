@@ -12,7 +12,7 @@ use std::fs;
 use std::path::Path;
 
 use peerage_base::atomic_file::Replacement;
-use peerage_firewall::nft::{Ruleset, counters_query, parse_counters};
+use peerage_firewall::nft::{Host, Ruleset, counters_query, parse_counters};
 use peerage_firewall::{FirewallReport, FirewallRequest, LocalGuest, Policy, Switches};
 use peerage_guest::vm::{VmErrorKind, VmId};
 use peerage_helper::program::run_with;
@@ -57,7 +57,7 @@ pub(crate) fn apply(
     };
     let host = host::observe(state, &policy)?;
     let check = if request.verifies { Check::ReadBack } else { Check::Trust };
-    let loaded = kernel::load(&policy, host.clone(), check);
+    let loaded = load(&policy, host.clone(), check);
 
     let mut report = FirewallReport { reserved: host.routers, ..FirewallReport::default() };
     report.reserved.extend(host.bridges.into_values().flat_map(|bridge| bridge.addresses));
@@ -76,6 +76,15 @@ pub(crate) fn apply(
         .guests
         .retain(|guest| migrations.iter().all(|arriving| arriving.vm.as_str() != guest.uuid));
     Ok(report)
+}
+
+/// Makes the kernel match the policy, and has that guarded. The caller has the lock.
+fn load(policy: &Policy, host: Host, check: Check) -> Result<Ruleset> {
+    let ruleset = kernel::load(policy, host, check)?;
+    if !ruleset.summary.tables().is_empty() {
+        guard::ensure_running().or_log("cannot start the guard of the firewall");
+    }
+    Ok(ruleset)
 }
 
 fn read_counters(
@@ -155,7 +164,7 @@ fn load_locked(state: &StateDir, is_needed: bool) -> Result<()> {
     }
     let check = if is_needed { Check::Present } else { Check::Trust };
     let policy = read_policy(state)?;
-    kernel::load(&policy, host::observe(state, &policy)?, check).map(drop)
+    load(&policy, host::observe(state, &policy)?, check).map(drop)
 }
 
 /// Holds the frames of new tap devices back until [`connect_vm`], since the VM's own have no names yet.

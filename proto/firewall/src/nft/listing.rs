@@ -6,7 +6,8 @@ use serde_json::Value;
 
 use super::rules::{FAMILIES, chain_name};
 use super::{Builder, TABLE};
-use crate::protocol::{DropReason, GuestCounters, LocalGuest, RecentDrop};
+use crate::local_guest::LocalGuest;
+use crate::protocol::{DropReason, GuestCounters, RecentDrop};
 use crate::rule::Direction;
 use crate::service::{Ports, TCP, UDP};
 

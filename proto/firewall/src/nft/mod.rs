@@ -25,8 +25,8 @@ pub use self::listing::{counters_query, parse_counters};
 use self::ruleset::Object;
 pub use self::ruleset::{Ruleset, Summary};
 use crate::claims::is_link_local;
+use crate::local_guest::LocalGuest;
 use crate::policy::Policy;
-use crate::protocol::LocalGuest;
 use crate::rule::{Action, join};
 
 /// The name that both tables have in their families.

@@ -6,8 +6,8 @@ use ipnet::IpNet;
 
 use super::{Builder, TRACKED_MARK, Tracking, quoted};
 use crate::evaluation::ESSENTIAL_ICMPV6;
+use crate::local_guest::LocalGuest;
 use crate::policy::{EffectiveRule, Origin};
-use crate::protocol::LocalGuest;
 use crate::rule::{Direction, Peer, Rule, join};
 use crate::service::{ICMPV6, Ports};
 use crate::short_hash;

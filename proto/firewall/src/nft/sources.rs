@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use super::rules::FAMILIES;
 use super::{Builder, quoted};
 use crate::claims::link_local_address;
-use crate::protocol::{LocalCard, LocalGuest};
+use crate::local_guest::{LocalCard, LocalGuest};
 use crate::short_hash;
 
 /// The target of a neighbour advertisement (RFC 4861, 4.4), for which nft before 1.0.9 has no name.

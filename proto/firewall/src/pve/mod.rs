@@ -12,8 +12,9 @@ use ipnet::IpNet;
 
 use self::rules::Names;
 use self::syntax::File;
-use crate::rule::{Action, Direction, Name, Peer, Rule};
-use crate::settings::RULES_MAX;
+use crate::limits::RULES_MAX;
+use crate::name::Name;
+use crate::rule::{Action, Direction, Peer, Rule};
 
 /// The set whose addresses reach no filtered guest.
 const BLACKLIST: &str = "blacklist";

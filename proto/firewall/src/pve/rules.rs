@@ -7,9 +7,9 @@ use ipnet::{IpNet, Ipv4Subnets, Ipv6Subnets};
 
 use super::syntax::{File, UNREADABLE, without_comment};
 use super::{Loss, alias_set, loss};
-use crate::rule::{
-    Action, COMMENT_BYTES_MAX, Direction, ENTRIES_MAX, Name, Peer, Rule, parse_network,
-};
+use crate::limits::{COMMENT_BYTES_MAX, ENTRIES_MAX};
+use crate::name::Name;
+use crate::rule::{Action, Direction, Peer, Rule, parse_network};
 use crate::service::{ICMP, Ports, Service, built_in_ports};
 
 /// The types that rules commonly name, with their numbers in ICMP and in ICMPv6.

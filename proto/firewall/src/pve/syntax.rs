@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Loss, loss};
-use crate::rule::Name;
+use crate::name::Name;
 
 /// Maximum number of lines that are read.
 const LINES_MAX: usize = 50_000;

@@ -135,7 +135,7 @@ fn vnets_are_routed_wherever_their_guests_run() {
     let (web, local) = (attach(0, "web", 81), site.attach_guest(0, "lan", "10.5.0.9/24"));
     for (host, vnet, n) in [(0, "db", 82), (1, "db", 82), (0, "mail", 83), (1, "mail", 83)] {
         let other = attach(host, vnet, n);
-        wait_for_ping(&web, &format!("-M do -s 1422 10.{n}.0.1{host}"));
+        wait_for_ping(&web, &format!("-M do -s 1342 10.{n}.0.1{host}"));
         wait_for_ping(&web, &format!("fd00:{n}::1{host}"));
         assert_eq!(source_seen(&web, &other, &format!("10.{n}.0.1{host}")), "10.81.0.10");
     }

@@ -20,7 +20,10 @@ mod long {
         wait_for_ping(&guests[0], "10.5.0.11");
 
         site.set("lan", json!({"legacy": false}));
-        site.wait_for_output(0, "ip address show dev pgw100", "10.5.0.1/24");
+        for host in 0..2 {
+            site.wait_for_output(host, "ip address show dev pgw100", "10.5.0.1/24");
+        }
+        site.wait_until_active("lan4");
         wait_for_ping(&guests[0], "10.5.0.11");
         assert_eq!(source_seen(&guests[1], site.lab.host(2), "10.77.0.3"), "10.77.0.2");
 

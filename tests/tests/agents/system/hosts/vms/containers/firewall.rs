@@ -238,7 +238,7 @@ mod long {
             &site[0],
             "peerage firewall allow pve-1/db ping; peerage guest kill pve-1/db; peerage guest start pve-1/db",
         );
-        wait_for(&site[0], &inside("web", "ping -c 1 -W 1 10.7.0.6"), "1 packets received");
+        wait_for(&site[0], &inside("pve-1/web", "ping -c 1 -W 1 10.7.0.6"), "1 packets received");
     }
 
     #[test]
@@ -247,7 +247,8 @@ mod long {
         run(&site[0], "peerage network forward add pve-1 udp/9000 db:9");
         wait_for(&site[0], "peerage network forward list", "active");
         let pid = run(&site[1], "pgrep -o httpd");
-        let namespace = std::fs::File::open(site[1].path(&format!("/proc/{pid}/ns/net"))).unwrap();
+        let path = format!("/proc/{}/root/proc/{pid}/ns/net", site[1].agent_pid());
+        let namespace = std::fs::File::open(path).unwrap();
         let server = std::thread::scope(|scope| {
             let inside = scope.spawn(|| {
                 rustix::thread::move_into_link_name_space(

@@ -14,7 +14,7 @@ const GUEST_RULES: &str =
     "[OPTIONS]\nenable: 1\n\n[RULES]\nGROUP shop\nIN ACCEPT -p tcp -dport 22 -sport 1000\n";
 
 const CONFIG: &str = "hostname: shop\nmemory: 64\nrootfs: local:vm-105-disk-0,size=1G
-net0: name=eth0,bridge=vmbr0,firewall=1,hwaddr=BC:24:11:00:01:05,ip=10.7.0.9/24\n";
+net0: name=eth0,bridge=vmbr0,firewall=1,hwaddr=BC:24:11:00:01:05,ip=10.7.0.5/24\n";
 
 #[test]
 fn filtered_container_arrives_closed_and_opens_with_its_group() {
@@ -35,7 +35,13 @@ fn filtered_container_arrives_closed_and_opens_with_its_group() {
 
     let import = format!("peerage guest import {archive} --net backend");
     prints(host, &format!("{import} --dry-run"), "-sport 1000");
-    run(host, &format!("{import} --yes; peerage guest start shop"));
+    // The files have the address of the container that they were taken from.
+    run(
+        host,
+        &format!(
+            "{import} --yes; peerage guest set shop --ip 10.7.0.9/24; peerage guest start shop"
+        ),
+    );
     run(host, &inside("shop", SERVE));
     prints(host, &fetch("web", "10.7.0.9:80"), "dropped");
     prints(host, "peerage firewall show shop", "there is no group shop");

@@ -30,7 +30,7 @@ fn guest_is_filtered_and_published_by_clicking() {
         browser.open_page(&page);
         browser.wait_for_text("#firewall-drops", "tcp/80");
 
-        browser.fill_field("Ports or services", "tcp/0");
+        browser.fill_field("Ports or services", "tcp/99999");
         browser.fill_field("Comment", "<b>shop</b>");
         browser.click(ADD_RULE);
         browser.wait_for_field_error("Ports or services", "is not a service");
