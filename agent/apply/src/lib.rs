@@ -245,9 +245,11 @@ impl Programs {
             };
             if exists || why.is_some() {
                 let stamp = if why.is_none() { stamp_text.clone() } else { None };
+                let tunnel = self.network(|network| network.tunnel_destination(path)).flatten();
+                let tunnel = tunnel.filter(|_| consumer_path.as_str() == "network");
                 uses.push(Use {
                     by: consumer_path.to_string(),
-                    at: consumer.destination(),
+                    at: tunnel.map_or_else(|| consumer.destination(), str::to_owned),
                     stamp,
                     why,
                 });

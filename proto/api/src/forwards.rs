@@ -121,7 +121,12 @@ pub struct RemovePortForward {
     /// The protocol.
     pub protocol: Transport,
     /// The node's port.
+    #[serde(deserialize_with = "deserialize_port")]
     pub port: u16,
+}
+
+fn deserialize_port<'de, D: serde::Deserializer<'de>>(input: D) -> Result<u16, D::Error> {
+    crate::deserializers::parse_text_or_number(input, "a port")
 }
 
 impl Operation for RemovePortForward {

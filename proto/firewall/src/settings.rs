@@ -115,7 +115,7 @@ pub struct RuleChange {
     /// The ID of a rule to move to `position`.
     pub move_rule: Option<String>,
     /// Where the added or moved rule goes, from 1. By default that is the end, but before a rule that
-    /// matches everything.
+    /// would overrule it.
     pub position: Option<u32>,
 }
 
@@ -266,7 +266,7 @@ impl Settings {
         for rule in added {
             let old_index = index_of(&rules, &rule.id());
             let old = old_index.map(|index| rules.remove(index));
-            let index = next.or(old_index).unwrap_or_else(|| default_index(&rules, &rule));
+            let index = next.or(old_index).unwrap_or_else(|| self.default_index(&rules, &rule));
             let index = index.min(rules.len());
             let comment = rule.comment.clone().or(old.and_then(|old| old.comment));
             rules.insert(index, Rule { comment, ..rule });
@@ -276,6 +276,35 @@ impl Settings {
             return Err(FirewallError::TooManyRules);
         }
         Ok(rules)
+    }
+
+    /// Returns the end of a list, or the place before the rule that would keep `new` from ever matching.
+    fn default_index(&self, rules: &[Rule], new: &Rule) -> usize {
+        let shadowing = rules.iter().position(|rule| {
+            let is_for_its_guests = rule.guests.is_none() || rule.guests == new.guests;
+            let is_reached = rule.direction == new.direction || new.action == Action::Include;
+            is_for_its_guests && ((rule.is_catch_all() && is_reached) || self.overrules(rule, new))
+        });
+        shadowing.unwrap_or(rules.len())
+    }
+
+    /// Returns whether `earlier` matches all that `later` does, and decides otherwise.
+    pub fn overrules(&self, earlier: &Rule, later: &Rule) -> bool {
+        let ports = |rule: &Rule| {
+            Vec::from_iter(rule.services.iter().filter_map(|name| self.ports_of(name)).flatten())
+        };
+        let is_opposite = matches!(
+            (earlier.action, later.action),
+            (Action::Allow, Action::Drop) | (Action::Drop, Action::Allow)
+        );
+        is_opposite
+            && earlier.direction == later.direction
+            && (earlier.net.is_none() || earlier.net == later.net)
+            && covers(&ports(earlier), &ports(later), |wide, narrow| wide.contains(*narrow))
+            && covers(&earlier.peers, &later.peers, |wide, narrow| match (wide, narrow) {
+                (Peer::Network(wide), Peer::Network(narrow)) => wide.contains(narrow),
+                _ => wide == narrow,
+            })
     }
 
     fn check_new_rule(&self, scope: &Scope, rule: &Rule) -> Result<(), FirewallError> {
@@ -385,14 +414,10 @@ fn index_of(rules: &[Rule], id: &str) -> Option<usize> {
     rules.iter().position(|rule| rule.id() == id)
 }
 
-/// Returns the end of a list, or the place before the rule that would keep `new` from ever matching.
-fn default_index(rules: &[Rule], new: &Rule) -> usize {
-    let shadowing = rules.iter().position(|rule| {
-        rule.is_catch_all()
-            && (rule.guests.is_none() || rule.guests == new.guests)
-            && (rule.direction == new.direction || new.action == Action::Include)
-    });
-    shadowing.unwrap_or(rules.len())
+/// Returns whether one list of a rule matches all that another does. An empty list matches everything.
+fn covers<T>(wide: &[T], narrow: &[T], contains: impl Fn(&T, &T) -> bool) -> bool {
+    let is_covered = |entry| wide.iter().any(|outer| contains(outer, entry));
+    wide.is_empty() || (!narrow.is_empty() && narrow.iter().all(is_covered))
 }
 
 fn changed_entries<T: Ord + Clone>(

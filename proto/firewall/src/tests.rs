@@ -68,7 +68,7 @@ fn texts_round_trip_and_typos_are_errors() {
 }
 
 #[test]
-fn new_rule_goes_before_one_that_matches_everything() {
+fn new_rule_goes_before_one_that_would_keep_it_from_matching() {
     let settings = policy_with(&["allow in ssh", "drop out any"]).settings;
     let scope = Scope::Guest("web".into());
     let add = |text| {
@@ -78,6 +78,8 @@ fn new_rule_goes_before_one_that_matches_everything() {
     assert_eq!(add("allow out dns").unwrap(), ["allow in ssh", "allow out dns", "drop out any"]);
     assert_eq!(add("allow in ssh").unwrap(), ["allow in ssh", "drop out any"]);
     assert!(matches!(add("allow in nothing"), Err(FirewallError::Missing(..))));
+    assert_eq!(add("drop in tcp/22 10.0.0.9").unwrap()[0], "drop in tcp/22 from 10.0.0.9");
+    assert_eq!(add("drop in tcp/22-23").unwrap()[2], "drop in tcp/22-23");
 }
 
 #[test]

@@ -114,7 +114,7 @@ impl Planner<'_> {
                 .to_owned()
         } else {
             format!(
-                "it is not encrypted yet, because {} cannot use WireGuard: upgrade peerage and install \
+                "it is not encrypted yet, because WireGuard is not ready on {}: if that lasts, upgrade peerage and install \
                  wireguard-tools there, or set encrypted=false in {SECTION}{id}",
                 names.join(", ")
             )

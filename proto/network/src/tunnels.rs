@@ -14,13 +14,15 @@ const OMITTED: &str = "this node is not in the zone's `peers`, so the others do 
 /// The tunnel of one vnet on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tunnel {
-    pub(super) vnet: String,
-    pub(super) zone: String,
+    /// The ID of the vnet.
+    pub vnet: String,
+    /// The ID of its zone.
+    pub zone: String,
     pub(super) device: LinkName,
     pub(super) port: u16,
     pub(super) is_ipv6: bool,
     /// Whether it runs in WireGuard. The addresses of its peers are then the endpoints of that.
-    pub(super) is_encrypted: bool,
+    pub is_encrypted: bool,
     pub(super) peers: Vec<TunnelPeer>,
 }
 

@@ -63,6 +63,8 @@ struct Observation {
     pending: BTreeSet<String>,
     problems: BTreeMap<String, String>,
     warnings: BTreeMap<String, String>,
+    /// The zones and vnets that have a tunnel here, each with whether that is encrypted.
+    tunnels: BTreeMap<String, bool>,
     /// The guests' ports that have lost their bridge.
     detached: BTreeMap<String, Vec<String>>,
     /// This node's forwards, each with its subnet or why it cannot work.
@@ -112,6 +114,13 @@ impl NetworkConsumer {
             None if documents.contains(id) => ConsumerStatus::Done(round.latest),
             None => ConsumerStatus::Off(None),
         }
+    }
+
+    /// Returns where a zone or a vnet with a tunnel is applied, which says whether that is encrypted.
+    pub(super) fn tunnel_destination(&self, path: &Path) -> Option<&'static str> {
+        let is_encrypted =
+            *self.last_round().observation.tunnels.get(path.as_str().strip_prefix(SECTION)?)?;
+        Some(if is_encrypted { "this host, encrypted" } else { "this host, not encrypted" })
     }
 
     /// Returns what users should know about a document that does take effect.

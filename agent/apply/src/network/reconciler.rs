@@ -152,7 +152,11 @@ impl Reconciler {
         }
         self.save(context).await;
 
+        let tunnels = written.tunnels.iter().flat_map(|tunnel| {
+            [&tunnel.zone, &tunnel.vnet].map(|id| (id.clone(), tunnel.is_encrypted))
+        });
         let mut observation = Observation {
+            tunnels: tunnels.collect(),
             documents: written.documents,
             warnings: written.warnings,
             forwards: written.forwards,

@@ -101,7 +101,7 @@ pub struct Placement {
     /// The only network card that it applies to, such as net1
     #[arg(long, value_name = "CARD", value_parser = parse_card)]
     net: Option<u8>,
-    /// Its number in the list [default: the end, but before a rule that matches everything]
+    /// Its number in the list [default: the end, but before a rule that would keep it from matching]
     #[arg(long, value_name = "NUMBER")]
     position: Option<u32>,
     /// A comment
@@ -285,6 +285,11 @@ async fn remove_rules(
     Ok(FirewallChange { message: format!("{}: {}", change.message, removed.join("; ")), ..change })
 }
 
+/// Returns whether a rule of the Data Center is for this tag or pool, if there is one.
+fn is_for(guests: Option<&Peer>, listed: &ListedRule) -> bool {
+    guests.is_none() || listed.rule.guests.as_ref() == guests
+}
+
 /// Returns the rules of a list that have these numbers.
 async fn find_rules(
     target: &Target,
@@ -292,7 +297,11 @@ async fn find_rules(
     client: &Client,
 ) -> Result<Vec<ListedRule>, ApiError> {
     let mut rules = match target {
-        Target::DataCenter(_) => client.call(&GetFirewall {}).await?.rules,
+        Target::DataCenter(guests) => {
+            let mut rules = client.call(&GetFirewall {}).await?.rules;
+            rules.retain(|listed| is_for(guests.as_ref(), listed));
+            rules
+        }
         Target::Definition(DefinitionKind::Group, name) => {
             show::find_definition(DefinitionKind::Group, name, client).await?.rules
         }
@@ -306,7 +315,7 @@ async fn find_rules(
     match numbers.iter().find(|number| rules.iter().all(|listed| listed.number != **number)) {
         Some(number) => {
             Err(ApiError::new(ErrorCode::NotFound, format!("that list has no rule {number}"))
-                .hint("`peerage firewall show` lists the rules with their numbers"))
+                .hint("`peerage firewall show TARGET` lists its rules with their numbers"))
         }
         None => Ok(rules),
     }

@@ -2,11 +2,11 @@
 
 use peerage_api::firewall::{
     Definition, DefinitionKind, FirewallError, FirewallTest, GetFirewall, GetGuestFirewall,
-    GuestFirewall, ListedRule, Name, Origin,
+    GuestFirewall, ListedRule, Name, Origin, Peer,
 };
 use peerage_api::{ApiError, ErrorCode, Span};
 
-use super::Target;
+use super::{Target, is_for};
 use crate::guests::selector::select_vm_at_risk;
 use crate::guests::unique_name::Risk;
 use crate::output::table::Table;
@@ -24,7 +24,8 @@ pub(super) async fn show(
     console: &mut Console,
 ) -> CliResult {
     match target {
-        None | Some(Target::DataCenter(_)) => show_data_center(client, console).await,
+        None => show_data_center(None, client, console).await,
+        Some(Target::DataCenter(guests)) => show_data_center(guests, client, console).await,
         Some(Target::Definition(kind, name)) => {
             let definition = find_definition(kind, &name, client).await?;
             if console.wants_json() {
@@ -81,8 +82,13 @@ pub(super) async fn list_definitions(
     console.print_table(&definition_table(&definitions))
 }
 
-async fn show_data_center(client: &Client, console: &mut Console) -> CliResult {
+async fn show_data_center(
+    guests: Option<Peer>,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let mut firewall = client.call(&GetFirewall {}).await?;
+    firewall.rules.retain(|listed| is_for(guests.as_ref(), listed));
     if console.wants_json() {
         return console.print_json(&firewall);
     }
@@ -95,7 +101,7 @@ async fn show_data_center(client: &Client, console: &mut Console) -> CliResult {
         );
     } else if firewall.rules.is_empty() {
         console.print_info(
-            "the Data Center has no rules: `peerage firewall show GUEST` lists those of a guest",
+            "the Data Center has no such rules: `peerage firewall show GUEST` lists those of a guest",
         );
     } else {
         let mut table = rule_table(&firewall.rules, None);
@@ -195,7 +201,7 @@ pub(super) fn print_test(test: &FirewallTest, console: &mut Console) -> CliResul
     console.print_table(&table)?;
 
     let is_default = |listed: &ListedRule| listed.origin == Origin::Default;
-    if let Some(step) = test.steps.iter().find(|step| step.rule.as_ref().is_some_and(is_default)) {
+    for step in test.steps.iter().filter(|step| step.rule.as_ref().is_some_and(is_default)) {
         console.print_info(format_args!(
             "`peerage firewall allow {} {}` opens the port",
             step.guest, step.service

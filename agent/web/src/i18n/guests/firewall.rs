@@ -42,7 +42,7 @@ texts! {
         card: "Network card", "網路卡";
         card_help: "Such as `net1`. By default all.", "例如 `net1`。預設為全部。";
         target_help: "`all`, `tag:NAME` or `pool:NAME`. With `group:NAME`, the rule goes into that group.", "`all`、`tag:NAME` 或 `pool:NAME`。填入 `group:NAME` 則將規則加入該群組。";
-        position_help: "By default the end, but before a rule that matches everything.", "預設排在最後，但在符合所有流量的規則之前。";
+        position_help: "By default the end, but before a rule that would keep it from matching.", "預設排在最後，但在會使它永遠無法符合的規則之前。";
         comment: "Comment", "註解";
         drops: "Recent drops", "最近丟棄的封包";
         no_drops: "No drop was noted in the last ten minutes.", "最近十分鐘沒有丟棄紀錄。";

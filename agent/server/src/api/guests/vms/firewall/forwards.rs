@@ -40,7 +40,7 @@ impl Serve<ListPortForwards> for Agent {
                     && (listed.protocol, listed.port) == (forward.protocol, forward.port)
             });
             let (state, problem) = match reported {
-                _ if node == self.node.id() => self.observe_forward(forward),
+                _ if node == self.node.id() => self.observe_forward(&facts, forward),
                 Some((_, listed)) => (listed.state, listed.problem.clone()),
                 None => (ForwardState::Unknown, None),
             };
@@ -157,13 +157,20 @@ impl Serve<RemovePortForward> for Agent {
 }
 
 impl Agent {
-    fn observe_forward(&self, forward: &PortForward) -> (ForwardState, Option<String>) {
+    fn observe_forward(
+        &self,
+        facts: &FirewallFacts,
+        forward: &PortForward,
+    ) -> (ForwardState, Option<String>) {
         let Some(target) = &forward.target else {
             return (
                 ForwardState::Pending,
                 Some("the guest has no IPv4 address on a vnet now".to_owned()),
             );
         };
+        if facts.latest(&forward.guest).is_some_and(|(_, claims)| !claims.is_running) {
+            return (ForwardState::Pending, Some("the guest is stopped".to_owned()));
+        }
         match self.programs.forward_state(forward) {
             NetworkState::Active if !target.node.parse().is_ok_and(|node| self.is_online(node)) => {
                 (ForwardState::Failed, Some("the guest's node is offline".to_owned()))

@@ -8,9 +8,10 @@ use peerage_api::firewall::{
     Action, ChangeGuestFirewall, DefinitionKind, Direction, FirewallChange, FirewallState,
     GetGuestFirewall, GuestFirewall, ListedRule, Origin, Peer, Rule, Switches,
 };
+use peerage_api::guests::Guest;
 use peerage_api::guests::vms::{VmDetails, vm_resource};
 use peerage_api::{ApiResult, ErrorCode};
-use peerage_firewall::{ClaimKind, GuestCounters, Scope, Settings, pve};
+use peerage_firewall::{ClaimKind, GuestCounters, Policy, Scope, Settings, pve};
 use peerage_guest::vm::Difference;
 use peerage_types::features::Feature;
 use peerage_types::id::NodeId;
@@ -135,6 +136,11 @@ fn find_warnings(names: &Names<'_>, uuid: &str, switches: Switches) -> Vec<Strin
                     .to_owned(),
             );
         }
+        for peer in own.entries.iter().flat_map(|rule| &rule.peers) {
+            if matches!(peer, Peer::Guest(other) if !names.facts.is_hosted(other)) {
+                warnings.push(format!("a rule names {peer}, which no node has any more"));
+            }
+        }
         for error in
             own.entries.iter().filter_map(|rule| policy.settings.check_definitions(rule).err())
         {
@@ -171,6 +177,36 @@ fn find_warnings(names: &Names<'_>, uuid: &str, switches: Switches) -> Vec<Strin
         });
     }
     warnings
+}
+
+/// Says why a new rule of a guest has no effect.
+fn why_idle(policy: &Policy, guest: &Guest, new: &Rule) -> Option<String> {
+    let name = &guest.name;
+    let cards = policy.guests.get(&guest.key).map(|known| &known.networks);
+    if let Some((net, cards)) = new.net.zip(cards)
+        && cards.iter().all(|(index, _)| *index != net)
+    {
+        return Some(format!("{name} has no card net{net}, so the rule does nothing"));
+    }
+
+    let rules =
+        policy.effective_rules(&guest.key, Switches { enabled: true, ..Switches::default() });
+    let mut inherited = rules.iter().filter(|effective| effective.origin == Origin::DataCenter);
+    if let Some(first) = inherited.find(|first| policy.settings.overrules(&first.rule, new)) {
+        let number = first.number;
+        return Some(format!(
+            "rule {number} of the Data Center comes first, and decides otherwise"
+        ));
+    }
+
+    let mut outbound = rules.iter().filter(|effective| effective.rule.direction == Direction::Out);
+    let drops = outbound.any(|effective| effective.rule.action == Action::Drop);
+    let allows_out = (new.action, new.direction) == (Action::Allow, Direction::Out);
+    (allows_out && !drops).then(|| {
+        format!(
+            "everything may go out, until `peerage firewall drop {name} any --out` drops the rest"
+        )
+    })
 }
 
 fn off_warning(name: &str) -> String {
@@ -213,13 +249,7 @@ impl Serve<ChangeGuestFirewall> for Agent {
         }
         let message = describe_change(&change, &guest.name);
         let mut warnings = Vec::from_iter((!switches.enabled).then(|| off_warning(&guest.name)));
-        if change
-            .add
-            .iter()
-            .any(|rule| rule.direction == Direction::Out && rule.action == Action::Allow)
-        {
-            warnings.extend(self.find_idle_allowance(&uuid.to_string()).await?);
-        }
+
         if change
             .add
             .iter()
@@ -229,6 +259,8 @@ impl Serve<ChangeGuestFirewall> for Agent {
             warnings.push("a tag counts only among the guests of the same pool".to_owned());
         }
         self.resolve_rules(caller, &mut change.add).await?;
+        let facts = self.vms.firewall_facts().await?;
+        warnings.extend(change.add.iter().find_map(|rule| why_idle(&facts.policy, &guest, rule)));
 
         let id = uuid.clone();
         self.commit_locally(caller, move |replica, _, visibility| {
@@ -272,19 +304,6 @@ impl Agent {
                 .push(Difference { needs_consent: plan.firewall.enabled, ..difference });
         }
         Ok(plan.imported_rules.clone())
-    }
-
-    /// Says that a guest's rule which allows something out has no effect, unless one of its rules drops.
-    async fn find_idle_allowance(&self, uuid: &str) -> ApiResult<Option<String>> {
-        let facts = self.vms.firewall_facts().await?;
-        let rules =
-            facts.policy.effective_rules(uuid, Switches { enabled: true, ..Switches::default() });
-        let mut outbound =
-            rules.iter().filter(|effective| effective.rule.direction == Direction::Out);
-        let drops = outbound.any(|effective| effective.rule.action == Action::Drop);
-        Ok((!drops).then(|| {
-            "everything may go out, until a rule drops it: add `drop any --out`".to_owned()
-        }))
     }
 
     fn lacks_firewall(&self, node: NodeId) -> bool {

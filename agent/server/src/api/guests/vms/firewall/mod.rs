@@ -24,8 +24,12 @@ fn firewall_error(error: FirewallError) -> ApiError {
 /// Says what a change does to the rules of `owner`.
 fn describe_change(change: &RuleChange, owner: &str) -> String {
     match (&change.add[..], change.remove.len(), &change.move_rule) {
-        ([rule], 0, None) => format!("{owner} has the rule: {rule}"),
+        ([rule], 0, None) => match &rule.guests {
+            Some(guests) => format!("{owner} has the rule for {guests}: {rule}"),
+            None => format!("{owner} has the rule: {rule}"),
+        },
         ([], 1, None) => format!("the rule was removed from {owner}"),
+        ([], 2.., None) => format!("the rules were removed from {owner}"),
         ([], 0, Some(_)) => format!("the rule of {owner} was moved"),
         _ => format!("the rules of {owner} were saved"),
     }

@@ -54,7 +54,11 @@ impl Agent {
             rule.validate().map_err(super::firewall_error)?;
             for peer in rule.references_mut() {
                 match peer {
-                    Peer::Guest(name) => *name = self.find_managed_guest(caller, name).await?.key,
+                    Peer::Guest(name) => {
+                        let guest = self.find_managed_guest(caller, name).await;
+                        let hint = "write set:NAME for a set, tag:NAME for a tag, and NODE/NAME if several guests have the name";
+                        *name = guest.map_err(|error| error.hint(hint))?.key;
+                    }
                     Peer::Pool(name) => {
                         *name = visibility.find_pool(name, AUDIT)?.id.to_string();
                     }

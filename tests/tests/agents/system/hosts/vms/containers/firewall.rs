@@ -79,7 +79,14 @@ fn rules_follow_tags_survive_a_flush_and_move_with_their_guest() {
     // The Data Center's rules come first, and need no switch.
     run(first, "peerage firewall drop tag:frontend tcp/80 --to db");
     wait_for(first, &fetch("web", "10.7.0.6:80"), "dropped");
-    run(first, "peerage firewall remove all 1");
+    prints(
+        first,
+        "peerage firewall allow web tcp/80 --to db 2>&1",
+        "rule 1 of the Data Center comes first",
+    );
+    refuses(first, "peerage firewall remove tag:other 1", "that list has no rule 1");
+    run(first, "peerage firewall remove tag:frontend 1");
+    prints(first, "peerage settings status network/overlay", "this host, encrypted");
 
     // The failsafe holds while the guard is stopped, and the guard needs no agent.
     wait_for(second, "nft list tables", "peerage_failsafe");
@@ -119,7 +126,14 @@ fn rules_follow_tags_survive_a_flush_and_move_with_their_guest() {
     prints(first, &fetch("web", "10.7.0.6:22"), "dropped");
     prints(first, &fetch("web", "10.7.0.6:80"), "hello");
 
-    run(first, "peerage guest kill db; peerage guest clone db copy; peerage guest remove db --yes");
+    run(
+        first,
+        "peerage network forward add pve-2 tcp/8081 db:80; peerage network forward remove pve-2 tcp/8081",
+    );
+    run(first, "peerage guest kill db");
+    wait_for(first, "peerage network forward list", "the guest is stopped");
+    run(first, "peerage guest clone db copy; peerage guest remove db --yes");
+    wait_for(first, "peerage firewall show web 2>&1", "which no node has any more");
     prints(first, "peerage firewall show copy", "allow in http from tag:frontend");
     prints(first, "peerage network forward list", "there are no port forwards");
 }
