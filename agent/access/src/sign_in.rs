@@ -312,6 +312,25 @@ impl SignIn {
         Ok(TicketCaller { caller, renewed: renewed.map(|ticket| self.issue_ticket(&ticket)) })
     }
 
+    /// Returns the caller of a ticket, and a new ticket that lasts two hours even if it is not used.
+    ///
+    /// # Errors
+    /// The ticket is not valid.
+    pub fn extend_ticket(
+        &self,
+        text: &str,
+        client: &ClientInfo,
+    ) -> Result<(Caller, IssuedTicket), TicketError> {
+        let is_active = false;
+        let TicketCaller { caller, .. } = self.by_ticket(text, client, is_active)?;
+        let old = Ticket::read(text)?;
+        let times = Times { made_ms: self.now().wall_ms, is_extended: true, ..old.times };
+        let ticket =
+            Ticket { signer: self.0.node.id(), datacenter: self.datacenter(), times, ..old };
+        lock(&self.0.sessions).record_use(&ticket, &caller.to_string(), client, times.made_ms);
+        Ok((caller, self.issue_ticket(&ticket)))
+    }
+
     /// Reissues a local user's ticket so that the session survives the node leaving its cluster.
     /// `ticket` must have been valid just before. Returns `None` for a cluster user, who no longer
     /// exists here.

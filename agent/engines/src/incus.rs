@@ -22,8 +22,8 @@ use peerage_base::task::spawn;
 use peerage_guest::vm::TEMPLATE_STATUS;
 use peerage_guest::vm::container::{INSTANCE_PREFIX, NAME_KEY, PROJECT, STARTUP_KEY, TEMPLATE_KEY};
 use peerage_inventory::{
-    Engine, GUESTS_MAX, Guest, Kind, Manager, ManagerKind, PveDetails, State, is_container_uuid,
-    machine_id_hash,
+    Engine, GUESTS_MAX, Guest, GuestSize, Kind, Manager, ManagerKind, PveDetails, State,
+    is_container_uuid, machine_id_hash,
 };
 use peerage_monitor_proto::logs::{LogPage, LogQuery};
 use serde::Deserialize;
@@ -441,6 +441,9 @@ fn to_guest(instance: Instance) -> Guest {
         guest.id = uuid;
         guest.name = config.get(NAME_KEY).cloned().unwrap_or(name);
         guest.pve = config.get(STARTUP_KEY).map(|text| PveDetails::new(None, text));
+        let cores = config.get("limits.cpu").and_then(|cores| cores.parse().ok());
+        let memory = config.get("limits.memory").and_then(|bytes| bytes.parse().ok());
+        guest.size = cores.zip(memory).map(|(cores, memory)| GuestSize(cores, memory));
         if is_template && state.is_off() {
             TEMPLATE_STATUS.clone_into(&mut guest.word);
         }

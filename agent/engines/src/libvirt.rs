@@ -163,7 +163,7 @@ impl Driver for Libvirt {
                 self.devices.insert(domain.clone(), (parse_devices(&xml), Marks::parse(&xml)));
             }
 
-            let ((macs, image), Marks { is_template, vm_name, startup }) =
+            let ((macs, image), Marks { is_template, vm_name, startup, size }) =
                 self.devices.get(&domain).cloned().unwrap_or_default();
             let word = if is_template && state.is_off() { TEMPLATE_STATUS } else { word };
             let pid = fs::read_to_string(Path::new(PID_DIR).join(format!("{}.pid", domain.name)));
@@ -176,6 +176,7 @@ impl Driver for Libvirt {
                 since_ms: pid.and_then(processes::start_time_ms),
                 macs,
                 pve: startup,
+                size,
                 image,
                 manager: starts_at_boot.then(|| Manager::new(ManagerKind::Autostart, "")),
                 machine: machine_id_hash(&uuid),

@@ -9,6 +9,7 @@ mod addresses;
 mod arrivals;
 mod boot_id;
 mod cache;
+mod catch_up;
 mod collector;
 mod dispatch;
 mod drain;
@@ -374,7 +375,7 @@ impl Guests {
         membership: &Arc<Membership>,
         sessions: &mut mpsc::Receiver<Session>,
     ) {
-        let Self { node, local_guests, history, .. } = self;
+        let Self { node, local_guests, .. } = self;
         let replicator = Arc::new(InventoryReplicator::new(
             node.clone(),
             membership.clone(),
@@ -389,7 +390,7 @@ impl Guests {
         ));
         self.remote.send_replace(Some(remote.clone()));
         tokio::join!(
-            rpc::serve_guest_requests(sessions, local_guests, history, &replicator),
+            rpc::serve_guest_requests(sessions, self, &replicator),
             local::publish_summary(local_guests.clone(), membership),
             pve_hosts::record_hosted_guests(local_guests.clone(), node, membership),
             replicator.run(),

@@ -14,7 +14,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::history::GuestHistory;
+use super::Guests;
 use super::local::LocalGuests;
 use super::replication::InventoryReplicator;
 
@@ -46,15 +46,14 @@ impl GuestRpcLimits {
 /// Serves requests until the session channel closes.
 pub(super) async fn serve_guest_requests(
     sessions: &mut mpsc::Receiver<Session>,
-    local_guests: &watch::Receiver<LocalGuests>,
-    history: &GuestHistory,
+    guests: &Guests,
     replicator: &Arc<InventoryReplicator>,
 ) {
     let mut limits_by_peer = BTreeMap::<NodeId, Arc<GuestRpcLimits>>::new();
     let mut in_flight = JoinSet::new();
     while let Some(session) = sessions.recv().await {
         while in_flight.try_join_next().is_some() {}
-        let now = history.node.now().mono;
+        let now = guests.node.now().mono;
         let limits = limits_by_peer.entry(session.from).or_insert_with(|| {
             Arc::new(GuestRpcLimits {
                 permits: Arc::new(Semaphore::new(CONCURRENT_REQUESTS_MAX)),
@@ -73,11 +72,10 @@ pub(super) async fn serve_guest_requests(
             }
         };
         let limits = limits.clone();
-        let local_guests = local_guests.clone();
-        let history = history.clone();
+        let guests = guests.clone();
         let replicator = replicator.clone();
         in_flight.spawn(async move {
-            handle_session(session, &limits, local_guests, &history, &replicator).await;
+            handle_session(session, &limits, &guests, &replicator).await;
             drop(permit);
         });
     }
@@ -86,8 +84,7 @@ pub(super) async fn serve_guest_requests(
 async fn handle_session(
     Session { from, mut send, mut recv }: Session,
     limits: &GuestRpcLimits,
-    local_guests: watch::Receiver<LocalGuests>,
-    history: &GuestHistory,
+    guests: &Guests,
     replicator: &InventoryReplicator,
 ) -> Option<()> {
     let read = read_frame(&mut recv, StreamKind::Guests.frame_bytes_max());
@@ -95,11 +92,11 @@ async fn handle_session(
     limits.with_bucket(|bucket| bucket.take_with_debt(bytes.len() / BYTES_PER_TOKEN));
     let response = match GuestRpcRequest::decode(&bytes) {
         Ok(GuestRpcRequest::Look { digest, sample, waits: is_long_poll }) => tokio::select! {
-            response = poll_inventory(local_guests, digest, sample, is_long_poll) => response,
+            response = poll_inventory(guests.local_guests.clone(), digest, sample, is_long_poll) => response,
             _ = send.stopped() => return None,
         },
         Ok(GuestRpcRequest::Detail(guest)) => {
-            GuestRpcResponse::Detail(history.guest_detail(&guest))
+            GuestRpcResponse::Detail(guests.history.guest_detail(&guest))
         }
         Ok(GuestRpcRequest::Keep { inventory, age_ms }) => {
             GuestRpcResponse::Keeps(replicator.store_inventory(from, *inventory, age_ms))
@@ -109,6 +106,9 @@ async fn handle_session(
         }
         Ok(GuestRpcRequest::Recall(node)) => {
             GuestRpcResponse::Recalled(replicator.stored_inventory(node))
+        }
+        Ok(GuestRpcRequest::CatchUp { changes, nodes }) => {
+            GuestRpcResponse::CaughtUp(guests.answer_catch_up(changes, &nodes).await)
         }
         Err(DecodeError::Unknown(_)) => {
             return send.reset(StreamCode::Unknown.number().into()).ok();

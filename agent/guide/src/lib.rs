@@ -29,6 +29,7 @@ topics![
     "images",
     "network",
     "firewall",
+    "proxmox-api",
     "bridge",
     "notifications",
     "certificates",

@@ -58,7 +58,7 @@ pub(super) async fn bind_web_socket(
             }
             let web_status = WebStatus::Serving { address, certificate: certificate.clone() };
             let proxies = config.trusted_proxies.iter().map(|proxy| proxy.to_canonical()).collect();
-            (web_status, Some(Web { listener, certificate, proxies }))
+            (web_status, Some(Web { listener, certificate, proxies, offers_http2: true }))
         }
         Err(why) => {
             warn!("the web UI is not served: {why}");

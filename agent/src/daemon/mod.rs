@@ -183,6 +183,13 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     let (web_status, web) =
         listen::bind_web_socket(&config.web, config.listen, bound, certificate.clone()).await;
     let web_port = web.as_ref().and_then(|web| Some(web.listener.local_addr().ok()?.port()));
+    let proxmox_listener = peerage_proxmox::Listener {
+        node: node.clone(),
+        address: web_address.map(|address| address.ip()),
+        certificate: certificate.clone(),
+        proxies: config.web.trusted_proxies.iter().map(|proxy| proxy.to_canonical()).collect(),
+        proxy_networks: proxy_networks.clone(),
+    };
     let helper = HelperClient::at(config.helper);
     let certs = peerage_certs::Certs::spawn(
         node.clone(),
@@ -235,11 +242,13 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     spawn(vms.clone().run_backup_jobs());
     spawn(vms.clone().run_replication());
     spawn(vms.clone().run_firewall());
+    spawn(vms.clone().run_vmids());
     spawn(vms.clone().run_backup_checks());
     spawn(vms.clone().run_migrations(bulk_connections));
 
     // Serve the API and the web UI, and spawn the daemon's own tasks.
     let shutdown = CancellationToken::new();
+    spawn(proxmox_listener.run(agent.clone(), shutdown.clone()));
     let pages = peerage_web::pages(agent.clone())
         .merge(monitoring::routes(agent.clone(), config.web.metrics_open));
     let router = http::router(agent, pages, shutdown.clone());

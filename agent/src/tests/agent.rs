@@ -183,7 +183,7 @@ impl Agent {
         let router = http::router(served.clone(), pages, whole_life.clone());
         tokio::spawn(http::serve_calls(calls, router.clone(), whole_life.clone()));
         let proxies = [].into();
-        let listening = http::Web { listener, certificate, proxies };
+        let listening = http::Web { offers_http2: true, listener, certificate, proxies };
         let guarded =
             http::with_security_layers(router, &["https://dc.example.org".to_owned()]).unwrap();
         tokio::spawn(http::serve_web(listening, Vec::new(), guarded, whole_life.clone()));

@@ -18,7 +18,7 @@ use peerage_backups::jobs::BackupRecord;
 use peerage_backups::replication;
 use peerage_crdt::{Actor, Edit, Path, Replica};
 use peerage_guest::vm::VmId;
-use peerage_inventory::{GuestKey, Health, vm_index};
+use peerage_inventory::{GuestKey, Health, vm_index, vmids};
 use peerage_network::PortForward;
 use peerage_node::membership::Membership;
 use peerage_node::replica::{Edits, TransactionError, Views, WriteFailure};
@@ -275,6 +275,7 @@ fn removal_edits(
             continue;
         }
         edits.extend(replication::removed_guest_edits(replica, &guest.key));
+        edits.extend(vmids::removed_guest_edits(replica, &guest.key));
         edits.extend(peerage_firewall::removed_guest_edits(replica, &guest.key));
         let forwards =
             PortForward::all(replica).into_iter().filter(|forward| forward.guest == guest.key);

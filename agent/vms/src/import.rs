@@ -93,7 +93,11 @@ impl Vms {
             async move {
                 let task = reservation.task.clone();
                 vms.reserve(reservation).await?;
+                let vmid = peerage_inventory::vmids::from_tags(&inheritance.tags);
+                let vmid = vms.keep_vmid(&plan.id, vmid, &job).await;
                 let imported = vms.import(&plan.id, inheritance, work).await;
+                drop(vmid);
+                vms.sync_vmids().await;
                 vms.release_reservations(Some(task)).await;
 
                 let vm = imported?;

@@ -20,6 +20,7 @@ use peerage_types::id::PoolId;
 use super::Vms;
 use super::identity::{Restoration, guest_key};
 use super::sentences::describe_success;
+use super::vmids::VmidReservation;
 use super::worker::{failed, into_vm};
 
 /// What a job does with its VM after the worker has ended. It returns the task's summary and result.
@@ -39,6 +40,8 @@ pub struct JobExtras {
     pub restoration: Option<Restoration>,
     /// The job's last step.
     pub follow_up: Option<FollowUp>,
+    /// The VMID of a new guest.
+    pub vmid: Option<VmidReservation>,
 }
 
 pub(super) const CANCEL_EFFECT: &str =
@@ -82,6 +85,7 @@ impl Vms {
             async move {
                 preparation.await?;
                 let result = work.await;
+                vms.sync_vmids().await;
                 if reserving_task.is_some() {
                     vms.release_reservations(reserving_task).await;
                     // The guest may exist although its job has failed.
@@ -99,7 +103,7 @@ impl Vms {
         self,
         mut request: VmRequest,
         context: VmContext,
-        JobExtras { pool, restoration, follow_up, .. }: JobExtras,
+        JobExtras { pool, restoration, follow_up, vmid: mut _vmid, .. }: JobExtras,
         user: String,
         job: JobContext,
     ) -> Result<Completion<VmResult>, ApiError> {
@@ -113,6 +117,7 @@ impl Vms {
             (pool.is_some() || awaits_identity || awaits_rules) && request.take_start();
         if let Some(restoration) = &restoration {
             self.reserve_uuid(restoration, job.id()).await?;
+            _vmid = self.keep_vmid(restoration.new_id(), restoration.vmid(), &job).await;
             self.begin_restoration(restoration, pool).await?;
             self.save_pending_restoration(restoration, pool, job.id()).await;
         }

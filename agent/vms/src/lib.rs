@@ -24,6 +24,7 @@ mod replication;
 pub mod sentences;
 mod settings;
 mod snapshots;
+mod vmids;
 mod worker;
 
 use std::sync::Arc;
@@ -44,6 +45,7 @@ use self::migration::WeakVms;
 pub use self::migration::{Delivery, MigrationOrder, Search};
 pub use self::migration_options::MigrationOptions;
 pub use self::settings::{VmNetwork, VmSettings};
+pub use self::vmids::VmidReservation;
 pub use self::worker::{unexpected_outcome, vm_error};
 
 /// A handle to the service. Clones share their state.
@@ -65,6 +67,7 @@ struct Shared {
     pending_restorations: tokio::sync::Mutex<()>,
     migrations: migration::Tracker,
     replication: replication::ReplicationState,
+    vmids: vmids::VmidState,
 }
 
 impl Vms {
@@ -84,6 +87,7 @@ impl Vms {
             pending_restorations: tokio::sync::Mutex::default(),
             migrations: migration::Tracker::default(),
             replication: replication::ReplicationState::default(),
+            vmids: vmids::VmidState::default(),
         });
         let guests = &shared.guests;
         guests.drains.set_migrator(Box::new(WeakVms(Arc::downgrade(&shared))));

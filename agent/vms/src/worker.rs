@@ -50,7 +50,7 @@ impl QueryLimits {
             VmRequest::Create(_, options) => {
                 let disks = options.disks.iter().filter_map(|disk| disk.storage.as_deref());
                 let images =
-                    options.image.iter().chain(options.cd_images()).map(|image| image.storage());
+                    options.image.iter().chain(options.drive_images()).map(|image| image.storage());
                 let storages: Vec<_> = disks.chain(images).collect();
                 storages.join(",")
             }

@@ -61,9 +61,24 @@ impl ApiToken {
 
     /// Returns the string that a client sends.
     pub fn text(&self) -> String {
+        format!("{TOKEN_PREFIX}{}", BASE64URL_NOPAD.encode(&self.to_bytes()))
+    }
+
+    /// Returns the same in hexadecimal, for the clients of the Proxmox API that take no underscore.
+    pub fn hex_text(&self) -> String {
+        HEXLOWER.encode(&self.to_bytes())
+    }
+
+    /// Converts [`hex_text`](Self::hex_text) to [`text`](Self::text).
+    pub fn text_from_hex(hex: &str) -> Option<String> {
+        let bytes = HEXLOWER.decode(hex.as_bytes()).ok()?;
+        Some(format!("{TOKEN_PREFIX}{}", BASE64URL_NOPAD.encode(&bytes)))
+    }
+
+    fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = [self.id.as_bytes().as_slice(), &self.secret].concat();
         bytes.extend(&Sha256::digest(&bytes)[..CHECKSUM_LEN]);
-        format!("{TOKEN_PREFIX}{}", BASE64URL_NOPAD.encode(&bytes))
+        bytes
     }
 
     /// Parses a token and verifies its checksum.

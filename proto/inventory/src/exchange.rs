@@ -2,6 +2,7 @@
 //! stream.
 
 use peerage_cluster::wire::StreamKind;
+use peerage_crdt::Dot;
 use peerage_types::codec::{self, DecodeError};
 use peerage_types::id::NodeId;
 use schemars::JsonSchema;
@@ -52,6 +53,13 @@ pub enum GuestRpcRequest {
     },
     /// Requests the stored copy of a node's inventory.
     Recall(NodeId),
+    /// Asks the peer to answer only once it is up to date.
+    CatchUp {
+        /// The changes of the settings that it waits for.
+        changes: Vec<Dot>,
+        /// The nodes whose inventories it fetches again.
+        nodes: Vec<NodeId>,
+    },
 }
 
 /// A guest RPC response.
@@ -77,6 +85,8 @@ pub enum GuestRpcResponse {
     /// The response to [`GuestRpcRequest::Recall`]: the inventory, and the milliseconds since its node
     /// last confirmed it.
     Recalled(Option<(Box<SignedInventory>, u64)>),
+    /// The response to [`GuestRpcRequest::CatchUp`]: the last changes that the peer has written.
+    CaughtUp(Vec<Dot>),
 }
 
 /// An update to an inventory.

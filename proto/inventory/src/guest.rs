@@ -242,7 +242,14 @@ pub struct Guest {
     /// The startup order and cluster of a Proxmox VE guest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pve: Option<PveDetails>,
+    /// The cores and the memory of a guest that peerage can manage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<GuestSize>,
 }
+
+/// The number of a guest's cores, and its memory in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GuestSize(pub u32, pub u64);
 
 impl Guest {
     /// Creates a guest with all optional fields empty.
@@ -271,6 +278,7 @@ impl Guest {
             tags: Vec::new(),
             machine: None,
             is_transient: false,
+            size: None,
             pve: None,
         }
     }

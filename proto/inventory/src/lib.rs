@@ -27,6 +27,7 @@ pub mod record_keys;
 mod tests;
 mod vm_hosts;
 pub mod vm_index;
+pub mod vmids;
 
 pub use collector::{GuestCollector, Network, Report};
 pub use container_id::{container_uuid_bits, is_container_uuid, is_uuid};
@@ -35,7 +36,9 @@ pub use engine::{Engine, Health, ParseEngineError, Source, SourceStatus};
 pub use exchange::{
     Detail, GuestRpcRequest, GuestRpcResponse, HISTORY_MAX, Load, Moment, SAMPLES_MAX, Update,
 };
-pub use guest::{Guest, GuestKey, Kind, Manager, ManagerKind, State, mac, machine_id_hash};
+pub use guest::{
+    Guest, GuestKey, GuestSize, Kind, Manager, ManagerKind, State, mac, machine_id_hash,
+};
 pub use inventory::{Delta, GUESTS_MAX, Inventory, SignedInventory, Summary};
 pub use labels::{
     DrainedGuest, Labels, Maintenance, Phase, TAGS as TAG_RECORDS, TAGS_MAX, TagError, TagRules,

@@ -21,10 +21,13 @@ pub enum Feature {
     Replicas,
     /// Filters the traffic of guests, forwards ports, and encrypts tunnels.
     Firewall,
+    /// Numbers its guests, and takes part in the barrier of the Proxmox API.
+    Vmids,
 }
 
 impl Feature {
-    const ALL: &[Self] = &[Self::RecordKeys, Self::StoragePins, Self::Replicas, Self::Firewall];
+    const ALL: &[Self] =
+        &[Self::RecordKeys, Self::StoragePins, Self::Replicas, Self::Firewall, Self::Vmids];
 
     /// Returns the name, which is part of the wire format and of the API.
     pub const fn as_str(self) -> &'static str {
@@ -33,6 +36,7 @@ impl Feature {
             Self::StoragePins => "pins",
             Self::Replicas => "rep",
             Self::Firewall => "fw",
+            Self::Vmids => "id",
         }
     }
 }

@@ -46,6 +46,7 @@ impl VmSpec {
             quirks: platform.settings.quirks.iter().map(|quirk| quirk.name()).collect(),
             differences: Vec::new(),
             imported_rules: Vec::new(),
+            vmid: None,
         }
     }
 }

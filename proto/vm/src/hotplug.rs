@@ -63,8 +63,8 @@ impl HotplugIntent {
 
         for disk in &new.disks {
             let name = disk.name();
-            let is_named =
-                changes.attach_disks.contains(&name) || changes.remove_disks.contains(&name);
+            let lists = [&changes.attach_disks, &changes.detach_disks, &changes.remove_disks];
+            let is_named = lists.iter().any(|names| names.contains(&name));
             if is_named || old.disk_on(&disk.volume_id()).is_none() {
                 intent.disks.insert(disk.index);
             }

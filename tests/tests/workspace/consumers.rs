@@ -38,6 +38,7 @@ const CONSUMERS: &[(&str, &[&str])] = &[
             "agent/vms/src/migration_options.rs",
             "agent/vms/src/settings.rs",
             "agent/egress/src/proxy.rs",
+            "agent/proxmox/src/listener.rs",
             "agent/web/src/access/sign_in.rs",
             "agent/web/src/summary/mod.rs",
             "agent/web/src/widgets/tag_style.rs",

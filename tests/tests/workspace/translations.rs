@@ -20,6 +20,7 @@ const DIRECTORIES: [&str; 2] = ["proto", "agent"];
 const SKIPPED: &[&str] = &[
     "agent/cli",
     "agent/guide",
+    "agent/proxmox",
     "agent/src",
     "agent/uplink",
     "agent/node/src/node/damage.rs",

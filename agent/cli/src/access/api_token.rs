@@ -54,6 +54,9 @@ pub struct CreateArgs {
     /// The token's lifetime or its expiry date, 0 for unlimited [default: 90d]
     #[arg(long = "expires", alias = "ttl", value_name = "SPAN")]
     ttl: Option<LifetimeArg>,
+    /// Print it as USER@REALM!NAME=SECRET, for the tools of Proxmox VE; see `peerage guide proxmox-api`
+    #[arg(long)]
+    proxmox: bool,
 }
 
 pub(crate) async fn run_token_command(
@@ -98,7 +101,7 @@ pub(crate) async fn run_token_command(
 }
 
 async fn create_token(args: CreateArgs, client: &Client, console: &mut Console) -> CliResult {
-    let CreateArgs { names, user, scope, ttl } = args;
+    let CreateArgs { names, user, scope, ttl, proxmox } = args;
     let (user, name) = match (user, &names[..]) {
         (Some(user), [name]) => (user, name.clone()),
         (None, [user, name]) => (user.clone(), name.clone()),
@@ -113,7 +116,7 @@ async fn create_token(args: CreateArgs, client: &Client, console: &mut Console) 
     if console.wants_json() {
         return console.print_json(&created);
     }
-    console.print_line(&created.token)?;
+    console.print_line(if proxmox { &created.proxmox } else { &created.token })?;
     let about = &created.about;
     let until = match &about.expires {
         Some(expires) => format!("until {expires}"),

@@ -1,6 +1,6 @@
 //! Reads what peerage's worker notes in the metadata of a domain.
 
-use peerage_inventory::PveDetails;
+use peerage_inventory::{GuestSize, PveDetails};
 
 /// The marks of one domain.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -10,6 +10,7 @@ pub(super) struct Marks {
     pub(super) vm_name: Option<String>,
     /// Its start order, which has the syntax and the meaning that it has in Proxmox VE.
     pub(super) startup: Option<PveDetails>,
+    pub(super) size: Option<GuestSize>,
 }
 
 impl Marks {
@@ -19,8 +20,15 @@ impl Marks {
             is_template: xml.contains("<peerage:template "),
             vm_name: text_after(xml, "<peerage:name ").map(str::to_owned),
             startup: text_after(xml, "<peerage:startup ").map(|text| PveDetails::new(None, text)),
+            size: parse_size(xml),
         }
     }
+}
+
+/// libvirt always writes the memory in KiB.
+fn parse_size(xml: &str) -> Option<GuestSize> {
+    let kibibytes: u64 = text_after(xml, "<memory ")?.parse().ok()?;
+    Some(GuestSize(text_after(xml, "<vcpu ")?.parse().ok()?, kibibytes.saturating_mul(1024)))
 }
 
 /// Returns the text of the first element that begins with `start`.

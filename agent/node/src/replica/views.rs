@@ -12,6 +12,7 @@ use peerage_certs_proto::Catalog;
 use peerage_cluster::roster::Roster;
 use peerage_cluster::secrets::{Epochs, is_epoch};
 use peerage_crdt::{Path, Replica};
+use peerage_inventory::vmids::{self, Vmids};
 use peerage_inventory::{Labels, PveHosts, vm_index};
 
 /// All views, as of one commit. Cheap to clone.
@@ -27,6 +28,8 @@ pub struct Views {
     pub certs: Arc<Catalog>,
     /// Tags, and the nodes in maintenance.
     pub labels: Arc<Labels>,
+    /// The VMIDs of the guests.
+    pub vmids: Arc<Vmids>,
     /// Which groups of system records have changed.
     pub revisions: Revisions,
 }
@@ -38,18 +41,22 @@ pub struct Revisions {
     pub network: u64,
     /// All that the firewall's policy is built from, besides the other views.
     pub firewall: u64,
+    /// The settings `options`.
+    pub options: u64,
 }
 
 impl Revisions {
     fn after<'p>(self, mut changed: impl Iterator<Item = &'p Path> + Clone) -> Self {
         let network =
             changed.clone().any(|path| path.begins_with(peerage_network::PLANNED_RECORDS));
+        let options = changed.clone().any(|path| path.as_str() == "options");
         let inputs = [peerage_firewall::RECORDS, peerage_network::SECTION, vm_index::NODES];
         let firewall =
             network || changed.any(|path| inputs.iter().any(|prefix| path.begins_with(prefix)));
         Self {
             network: self.network + u64::from(network),
             firewall: self.firewall + u64::from(firewall),
+            options: self.options + u64::from(options),
         }
     }
 }
@@ -63,6 +70,7 @@ impl Views {
             epochs: Arc::new(Epochs::of(replica)),
             certs: Arc::new(Catalog::of(replica)),
             labels: Arc::new(Labels::of(replica)),
+            vmids: Arc::new(Vmids::of(replica)),
             revisions: Revisions::default(),
         }
     }
@@ -86,6 +94,9 @@ impl Views {
             certs: update_view(&self.certs, Catalog::is_catalog_path, changed.clone(), |paths| {
                 self.certs.with_changes(replica, paths.iter().copied())
             }),
+            vmids: update_view(&self.vmids, Vmids::reads, changed.clone(), |paths| {
+                self.vmids.after(replica, paths.iter().copied())
+            }),
             revisions: self.revisions.after(changed.clone()),
             labels: update_view(&self.labels, Labels::reads, changed, |paths| {
                 self.labels.after(replica, paths.iter().copied())
@@ -100,6 +111,7 @@ impl Views {
             && Arc::ptr_eq(&self.epochs, &before.epochs)
             && Arc::ptr_eq(&self.certs, &before.certs)
             && Arc::ptr_eq(&self.labels, &before.labels)
+            && Arc::ptr_eq(&self.vmids, &before.vmids)
             && self.revisions == before.revisions
     }
 }
@@ -112,6 +124,8 @@ fn roster_reads(path: &Path) -> bool {
         && !Catalog::is_catalog_path(path)
         && !Labels::reads(path)
         && !PveHosts::reads(path)
+        && !Vmids::reads(path)
+        && !path.begins_with(vmids::WRITTEN_OPTIONS)
         && !path.begins_with(peerage_firewall::RECORDS)
 }
 

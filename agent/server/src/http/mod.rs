@@ -6,6 +6,7 @@
 //! `{"code","message","hint"}`. No local user or network can starve the others. Memory for requests
 //! and responses is bounded, and clients that stop sending or reading time out.
 
+mod client_limits;
 mod connections;
 mod duplex;
 mod fair_limiter;
@@ -27,6 +28,7 @@ mod stream;
 mod web;
 mod write_timeout;
 
+pub use client_limits::{ClientLimits, LimitedClient};
 pub use connections::serve;
 pub use file::file_download_response;
 pub use forward::serve_calls;

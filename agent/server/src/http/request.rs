@@ -226,7 +226,7 @@ pub(super) async fn limit_page_memory(
 }
 
 /// Reads a whole body within the size limit and the timeout, and returns it with its memory permit.
-async fn read_body_with_timeout(
+pub(super) async fn read_body_with_timeout(
     body: Body,
     bytes_max: usize,
     budget: &MemoryBudget,

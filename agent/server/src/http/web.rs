@@ -80,6 +80,8 @@ pub struct Web {
     pub certificate: WebCertificate,
     /// Addresses of the proxies whose `X-Forwarded-For` header is trusted.
     pub proxies: Arc<[IpAddr]>,
+    /// Whether it offers HTTP/2, whose responses have no reason phrase.
+    pub offers_http2: bool,
 }
 
 /// Serves the router over HTTPS until `shutdown`, then gives in-flight requests up to five seconds
@@ -121,13 +123,14 @@ pub async fn serve_web(
             continue;
         };
         let proxies = proxies.clone();
-        let certificate = web.certificate.clone();
+        let tls =
+            TlsSettings { certificate: web.certificate.clone(), offers_http2: web.offers_http2 };
         let router = router.clone();
         let requests = requests.clone();
         let shutdown = shutdown.clone();
         connections.spawn(async move {
             let served =
-                serve_connection(stream, address, proxies, certificate, router, requests, shutdown);
+                serve_connection(stream, address, proxies, tls, router, requests, shutdown);
             if let Err(error) = served.await {
                 debug!(%remote, %error, "a connection broke");
             }
@@ -136,6 +139,11 @@ pub async fn serve_web(
     }
     drop(web.listener);
     join_connections(connections).await;
+}
+
+struct TlsSettings {
+    certificate: WebCertificate,
+    offers_http2: bool,
 }
 
 /// Why a connection broke.
@@ -159,7 +167,7 @@ async fn serve_connection(
     stream: TcpStream,
     address: IpAddr,
     proxies: Arc<[IpNet]>,
-    certificate: WebCertificate,
+    tls: TlsSettings,
     router: Router,
     requests: FairLimiter,
     shutdown: CancellationToken,
@@ -178,9 +186,11 @@ async fn serve_connection(
         return redirect_to_https(stream).await;
     }
 
-    let current = certificate.current().await?;
-    let handshake =
-        TlsAcceptor::from(current.config.clone()).accept(WriteTimeout::new(stream, WRITE_TIMEOUT));
+    let mut config = tls.certificate.current().await?.config.clone();
+    if !tls.offers_http2 {
+        Arc::make_mut(&mut config).alpn_protocols.retain(|protocol| protocol != b"h2");
+    }
+    let handshake = TlsAcceptor::from(config).accept(WriteTimeout::new(stream, WRITE_TIMEOUT));
     let left = HANDSHAKE_TIMEOUT.saturating_sub(begun.elapsed());
     let stream =
         timeout(left, handshake).await.map_err(|_| ConnectionError::HandshakeTimeout)??;

@@ -57,6 +57,13 @@ impl Restoration {
         }
     }
 
+    /// Returns the VMID that the guest had, unless it is a copy.
+    pub(crate) fn vmid(&self) -> Option<u32> {
+        let vmid =
+            self.saved.vmid.or_else(|| peerage_inventory::vmids::from_tags(&self.saved.tags));
+        vmid.filter(|_| matches!(self.result, RestoredAs::Itself { .. }))
+    }
+
     /// Returns whether the guest must not start before [`Vms::finish_restoration`].
     pub(crate) fn precedes_start(&self) -> bool {
         let has_rules = !self.saved.firewall.is_empty();

@@ -37,6 +37,9 @@ pub struct SavedIdentity {
     /// The rules of its firewall.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub firewall: Vec<Rule>,
+    /// Its VMID.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vmid: Option<u32>,
 }
 
 /// Who has signed a [`SavedIdentity`].
@@ -81,6 +84,7 @@ impl Vms {
             rules: SavedRule::all_on(&access, me, &guest),
             jobs: record.runs.into_keys().collect(),
             firewall,
+            vmid: self.vmids().get(id.as_str()).map(|assignment| assignment.vmid),
         };
 
         let body = serde_json::to_string(&saved).map_err(|_| unexpected_outcome())?;
@@ -92,7 +96,7 @@ impl Vms {
         }))
     }
 
-    /// Returns the identity in a backup. Of an untrusted one, it returns only the tags, and the
+    /// Returns the identity in a backup. Of an untrusted one, it returns only the tags, the VMID and the
     /// firewall rules that any user could write.
     ///
     /// # Errors
@@ -109,6 +113,7 @@ impl Vms {
             match self.provenance_of(signed, saved.cluster.clone()).await? {
                 Provenance::Untrusted => {
                     untrusted.tags = saved.tags;
+                    untrusted.vmid = saved.vmid;
                     untrusted.firewall = untrusted_rules(saved.firewall);
                 }
                 trusted => return Ok((saved, trusted)),

@@ -17,6 +17,7 @@ pub(super) const OBJECTS: &[Label] = &[
     ("replication-job", "Replication job", "複寫工作"),
     ("failover", "Failover", "容錯移轉"),
     ("firewall", "Firewall", "防火牆"),
+    ("proxmox-api", "Proxmox API", "Proxmox API 要求"),
     ("node", "Node", "節點"),
     ("cluster", "Cluster", "叢集"),
     ("rollout", "Rollout", "滾動更新"),

@@ -95,6 +95,9 @@ pub struct Times {
     /// When this ticket was issued.
     #[serde(rename = "m")]
     pub made_ms: u64,
+    /// Whether it may be idle twice as long, as the clients of the Proxmox API expect.
+    #[serde(rename = "p", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_extended: bool,
 }
 
 impl Times {
@@ -117,7 +120,8 @@ impl Times {
 
     /// Returns the time at which the ticket expires unless renewed.
     pub fn idle_ms(&self) -> u64 {
-        self.made_ms.saturating_add(IDLE_MAX.as_millis() as u64).min(self.ends_ms())
+        let idle_max = if self.is_extended { 2 * IDLE_MAX } else { IDLE_MAX };
+        self.made_ms.saturating_add(idle_max.as_millis() as u64).min(self.ends_ms())
     }
 }
 
@@ -176,7 +180,7 @@ impl Ticket {
         bearer: Bearer,
         now_ms: u64,
     ) -> Self {
-        let times = Times { begun_ms: now_ms, made_ms: now_ms };
+        let times = Times { begun_ms: now_ms, made_ms: now_ms, is_extended: false };
         Self { signer, first_signer: signer, datacenter, session, bearer, times }
     }
 

@@ -716,7 +716,7 @@ fn ticket_is_valid_on_all_members_until_revoked() {
     assert_eq!(Ticket::read(&stolen), Err(TicketError::Altered));
 
     // A member cannot issue a ticket that outlives its own removal, or that begins in the future.
-    let times = Times { begun_ms: NOW_MS + 99 * hour, made_ms: NOW_MS };
+    let times = Times { begun_ms: NOW_MS + 99 * hour, made_ms: NOW_MS, is_extended: false };
     let early = Ticket { times, ..ticket.clone() }.caller(&policy_of(&b), dc);
     assert_eq!(early, Err(TicketError::Early));
     let mut apart = partition_side(3);

@@ -25,7 +25,7 @@ pub use tokens::{CreateToken, CreatedToken, ListTokens, RevokeToken, Token};
 pub use totp::{SetTotp, TotpStatus};
 pub use users::{
     AddUser, CanUser, ListUsers, PasswordChanged, RemoveUser, SetPassword, SetUser, User,
-    UserDetails, UserRealm, Verdict,
+    UserDetails, UserRealm, Verdict, proxmox_user_id,
 };
 
 /// A removed user, group or role.

@@ -93,6 +93,9 @@ impl Operation for CreateToken {
 pub struct CreatedToken {
     /// The secret, which a program sends as `Authorization: Bearer TOKEN`.
     pub token: String,
+    /// The same as `USER@REALM!NAME=SECRET`, for the clients of the Proxmox API. Empty from 0.4.
+    #[serde(default)]
+    pub proxmox: String,
     /// The token's stored metadata.
     pub about: Token,
 }

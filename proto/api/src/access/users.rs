@@ -276,3 +276,9 @@ impl Restricted for UserDetails {
         self.user.requirement()
     }
 }
+
+/// Returns a user's ID in the Proxmox API, which has a realm, and no space, colon or slash.
+pub fn proxmox_user_id(name: &str) -> String {
+    let name = name.replace(|letter: char| letter.is_whitespace() || ":/!=".contains(letter), "_");
+    if name.contains('@') { name } else { format!("{name}@pve") }
+}

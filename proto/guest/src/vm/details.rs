@@ -27,6 +27,9 @@ pub struct VmDetails {
     pub id: VmId,
     /// Its name.
     pub name: String,
+    /// Its number in the Proxmox API. Null in a plan, and on a node of 0.4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vmid: Option<u32>,
     /// What only a system container has. Null for a VM. For a container, the fields about a
     /// machine, such as `cpu`, `firmware` and `boot`, have no meaning.
     #[serde(default, skip_serializing_if = "Option::is_none")]

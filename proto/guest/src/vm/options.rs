@@ -47,6 +47,12 @@ pub struct VmOptions {
     pub cds: Vec<CdOptions>,
     /// The disks. If there are none, the VM gets one with the defaults.
     pub disks: Vec<DiskOptions>,
+    /// Whether the VM gets no default disk.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub diskless: bool,
+    /// Its VMID. The default is the next one of its node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vmid: Option<u32>,
     /// The network cards. If null, the VM gets one, preferably on a network that gives an address.
     pub nets: Option<Vec<NicOptions>>,
     /// The PCI and USB devices of the host. They need `guest.passthrough` on the node.
@@ -83,10 +89,11 @@ impl VmOptions {
         if self.container.is_some() { Kind::Container } else { Kind::Vm }
     }
 
-    /// Returns the images for all of its CD drives.
-    pub fn cd_images(&self) -> impl Iterator<Item = &ImageRef> {
+    /// Returns the images that its drives name, which are all but `image`.
+    pub fn drive_images(&self) -> impl Iterator<Item = &ImageRef> {
         let further = self.cds.iter().filter_map(|cd| cd.iso.as_ref());
-        self.iso.iter().chain(&self.drivers).chain(further)
+        let of_disks = self.disks.iter().filter_map(|disk| disk.image.as_ref());
+        self.iso.iter().chain(&self.drivers).chain(further).chain(of_disks)
     }
 }
 
@@ -164,6 +171,9 @@ pub struct VmChanges {
     /// Its name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<VmName>,
+    /// Its VMID, which changes only if another guest has it too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vmid: Option<u32>,
     /// Its notes. An empty text removes them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub notes: Option<String>,
@@ -204,6 +214,9 @@ pub struct VmChanges {
     pub remove_disks: Vec<String>,
     /// Whether the volumes of `remove_disks` stay on their storages.
     pub keep_disks: bool,
+    /// The disks to detach, which keep their data.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub detach_disks: Vec<String>,
     /// The detached disks to attach again.
     pub attach_disks: Vec<String>,
     /// The network cards to add.
@@ -294,10 +307,11 @@ pub struct VmChanges {
 }
 
 impl VmChanges {
-    /// Returns the images that it puts into CD drives.
-    pub fn cd_images(&self) -> impl Iterator<Item = &ImageRef> {
+    /// Returns the images that it puts into CD drives, or copies to new disks.
+    pub fn drive_images(&self) -> impl Iterator<Item = &ImageRef> {
         let drives = self.add_cds.iter().chain(self.set_cds.iter().map(|change| &change.to));
-        self.iso.iter().chain(drives.filter_map(|cd| cd.iso.as_ref()))
+        let of_disks = self.add_disks.iter().filter_map(|disk| disk.image.as_ref());
+        self.iso.iter().chain(drives.filter_map(|cd| cd.iso.as_ref())).chain(of_disks)
     }
 
     /// Returns whether it needs a node and a helper with the feature `ha`.
@@ -351,6 +365,9 @@ pub struct CloneOptions {
     /// is made beside its source, and then migrated.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
+    /// Its VMID. The default is the next one of the source's node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vmid: Option<u32>,
     /// Whether its disks are overlays instead of copies. By default they are if the source is a
     /// template, its storages allow it, and `storage` is null.
     pub linked: Option<bool>,

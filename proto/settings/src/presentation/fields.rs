@@ -286,6 +286,8 @@ pub(super) const LABELS: &Labels = &[
             ("next-id.lower", "Lower", "下限"),
             ("next-id.upper", "Upper", "上限"),
             ("no_proxy", "Proxy exceptions", "不經代理的位址"),
+            ("proxmox_api", "Proxmox API", "Proxmox API 服務"),
+            ("proxmox_api_port", "Proxmox API port", "Proxmox API 連接埠"),
             ("registered-tags", "Registered tags", "已註冊的標籤"),
             ("replication", "Replication", "複寫"),
             ("replication.network", "Network", "網路"),

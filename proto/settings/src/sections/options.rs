@@ -159,6 +159,20 @@ pub(super) const OPTIONS: Section = Section {
             "叢集剛建立時，在摘要顯示檢查清單",
         )
         .with_default("true"),
+        Rule::new(
+            "proxmox_api",
+            Kind::Switch,
+            "Serve the API of Proxmox VE, for its tools",
+            "提供 Proxmox VE 的 API，供其工具使用",
+        )
+        .with_default("false"),
+        Rule::new(
+            "proxmox_api_port",
+            Kind::Whole(1024, 65535),
+            "The TCP port of that API",
+            "該 API 的 TCP 連接埠",
+        )
+        .with_default("8006"),
         Rule::new("location", Kind::Group(LOCATION), "Where the Data Center is", "資料中心的位置"),
     ],
     types: &[],

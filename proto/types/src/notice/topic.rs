@@ -79,6 +79,10 @@ pub enum NoticeTopic {
     Replication,
     /// The firewall of this node's guests is not in force.
     Firewall,
+    /// A guest of this node has the VMID of another.
+    Vmids,
+    /// The Proxmox API is turned on, and this node cannot serve it.
+    ProxmoxApi,
 }
 
 impl NoticeTopic {
@@ -119,6 +123,8 @@ impl NoticeTopic {
         Self::BackupCoverage,
         Self::Replication,
         Self::Firewall,
+        Self::Vmids,
+        Self::ProxmoxApi,
     ];
 
     /// Looks up a topic by its name.
@@ -179,6 +185,8 @@ impl NoticeTopic {
             Self::BackupCoverage => "backup-coverage",
             Self::Replication => "replication",
             Self::Firewall => "firewall",
+            Self::Vmids => "vmids",
+            Self::ProxmoxApi => "proxmox-api",
         }
     }
 
@@ -220,6 +228,8 @@ impl NoticeTopic {
             Self::BackupCoverage => "no VM of this node is missing from its backup job any more",
             Self::Replication => "no replica needs attention on this node any more",
             Self::Firewall => "the firewall of this node's guests is in force again",
+            Self::Vmids => "no guest of this node has the VMID of another any more",
+            Self::ProxmoxApi => "the problem with the port of the Proxmox API is resolved",
         }
     }
 

@@ -34,7 +34,7 @@ pub trait ContainerHost {
     fn limits(&self) -> Limits;
     /// Returns random bits.
     fn random(&self) -> u128;
-    /// Returns the UUID that the agent has chosen for a restored guest.
+    /// Returns the UUID that the agent has chosen for a new guest.
     fn new_id(&self) -> Option<&VmId> {
         None
     }
@@ -104,7 +104,7 @@ pub fn plan_create(host: &dyn ContainerHost, name: &VmName, options: &VmOptions)
     let size = disk.size.take().unwrap_or(DEFAULT_DISK);
     refuse_rest(&disk)?;
 
-    let id = VmId::for_container(host.random());
+    let id = host.new_id().cloned().unwrap_or_else(|| VmId::for_container(host.random()));
     let mut draft = Draft::new(host, id, name, &storage, size)?;
     draft.spec.image = Some(image.to_string());
     draft.spec.onboot = take(&mut rest.onboot);

@@ -31,7 +31,7 @@ pub fn plan_clone(
     options: &CloneOptions,
 ) -> Result<Plan> {
     let storage = options.storage.as_ref().unwrap_or(&source.root.storage);
-    let id = VmId::for_container(host.random());
+    let id = host.new_id().cloned().unwrap_or_else(|| VmId::for_container(host.random()));
     let mut draft = Draft::copy_of(host, source, id, name, storage)?;
     draft.inherit_cards(source, None, NewMacs::Yes)?;
     draft.spec.firewall = source.firewall.of_clone();

@@ -235,6 +235,7 @@ impl ContainerSpec {
             quirks: Vec::new(),
             differences: Vec::new(),
             imported_rules: Vec::new(),
+            vmid: None,
         }
     }
 

@@ -20,7 +20,7 @@ pub(super) fn refuse_rest<T: Serialize + Default>(rest: &T) -> Result<()> {
             "a container has no failover: give it a backup job, and restore it on another node \
              if its host dies"
         ),
-        "add_disks" | "remove_disks" | "attach_disks" => fail_at!(
+        "add_disks" | "remove_disks" | "attach_disks" | "detach_disks" | "diskless" => fail_at!(
             &field,
             Invalid,
             "a container has exactly one disk: grow that, or add a directory of the host with \

@@ -187,6 +187,10 @@ fn change_disks(
         set_disk(draft, change)?;
     }
 
+    for disk in &changes.detach_disks {
+        let position = disk_position(&draft.spec, disk)?;
+        draft.spec.disks[position].is_detached = true;
+    }
     for disk in &changes.attach_disks {
         if changes.remove_disks.contains(disk) {
             fail!(Invalid, "a change cannot both attach and remove {disk}");
@@ -209,7 +213,7 @@ fn change_disks(
 fn check_disks_may_change(spec: &VmSpec, changes: &VmChanges) -> Result<()> {
     let name = &spec.name;
     let grows_disks = !changes.grow_disks.is_empty();
-    let removes_disks = !changes.remove_disks.is_empty();
+    let removes_disks = !changes.remove_disks.is_empty() || !changes.detach_disks.is_empty();
     let alters_disks = grows_disks || removes_disks;
     if spec.template && alters_disks {
         fail!(
@@ -225,7 +229,7 @@ fn check_disks_may_change(spec: &VmSpec, changes: &VmChanges) -> Result<()> {
 }
 
 fn set_disk(draft: &mut Draft<'_>, DiskChange { disk, to }: &DiskChange) -> Result<()> {
-    if to.storage.is_some() || to.size.is_some() {
+    if to.storage.is_some() || to.size.is_some() || to.image.is_some() {
         fail!(
             Invalid,
             "the settings of {disk} include no storage or size: use --grow-disk or --move-disk"

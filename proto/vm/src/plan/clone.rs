@@ -27,7 +27,7 @@ pub fn plan_clone(
     let is_linked = should_link_disks(source, options)?;
 
     let spec = VmSpec {
-        id: VmId::from_random(host.random()),
+        id: host.new_id().cloned().unwrap_or_else(|| VmId::from_random(host.random())),
         name: name.to_string(),
         title: None,
         disks: Vec::new(),

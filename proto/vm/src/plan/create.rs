@@ -17,7 +17,7 @@ use crate::{Result, fail};
 /// # Errors
 /// An option is invalid, or the host cannot or may not provide it.
 pub fn plan_creation(host: &dyn PlanHost, name: &VmName, options: &VmOptions) -> Result<Plan> {
-    let id = VmId::from_random(host.random());
+    let id = host.new_id().cloned().unwrap_or_else(|| VmId::from_random(host.random()));
     let platform = Platform::new(options, host_facts(host))?;
     let mut spec = VmSpec::new(id, name.to_string(), platform);
     // The firmware skips an empty disk, so the CD boots only until a system is installed.
@@ -36,7 +36,11 @@ pub fn plan_creation(host: &dyn PlanHost, name: &VmName, options: &VmOptions) ->
     if !draft.has_requested_addresses() && options.hardware.pci_controllers.is_none() {
         draft.spec.add_hotplug_bridge();
     }
-    add_disks(&mut draft, options)?;
+    if options.diskless && options.disks.is_empty() && options.image.is_none() {
+        draft.spec.boot = vec![CDROM.to_owned()];
+    } else {
+        add_disks(&mut draft, options)?;
+    }
     for nic in options.nets.iter().flatten() {
         let mut nic = nic.clone();
         if options.drivers.is_some() {
@@ -67,7 +71,7 @@ pub fn plan_creation(host: &dyn PlanHost, name: &VmName, options: &VmOptions) ->
     draft.finish()
 }
 
-/// Adds at least one disk. The first disk gets the image, and the others are empty.
+/// Adds at least one disk. The first disk gets the image.
 fn add_disks(draft: &mut Draft<'_>, options: &VmOptions) -> Result<()> {
     let image = look_up_disk_image(draft.host, options)?;
     let content = match &image {

@@ -47,8 +47,21 @@ impl Draft<'_> {
         options: &DiskOptions,
         content: DiskContent<'_>,
     ) -> Result<()> {
+        let image = match (&options.image, content) {
+            (None, _) => None,
+            (Some(image), DiskContent::Empty)
+                if !image.name().is_iso() && !image.name().is_rootfs() =>
+            {
+                Some(self.host.image(image)?.into_chain())
+            }
+            (Some(image), _) => {
+                fail_at!("image", Invalid, "a disk takes one disk image, and cannot take {image}")
+            }
+        };
+        let content = image.as_ref().map_or(content, DiskContent::CopyOf);
         let index = self.unused_disk_index()?;
-        let size = self.new_disk_size(options.size, content)?;
+        let size =
+            self.new_disk_size(options.size.or(image.as_ref().map(|image| image.size)), content)?;
         let chain = self.add_planned_volume(index, options.storage.as_deref(), size, content)?;
 
         let mut disk = Disk::new(&self.spec, index, chain);
@@ -68,10 +81,11 @@ impl Draft<'_> {
         mut disk: Disk,
         options: &DiskOptions,
     ) -> Result<()> {
-        // The disk's chain already reflects the storage and the size.
+        // The disk's chain already reflects the storage, the size and the image.
         let DiskOptions {
             storage: _,
             size: _,
+            image: _,
             bus,
             port,
             address,

@@ -20,7 +20,7 @@ pub trait PlanHost {
     fn limits(&self) -> Limits;
     /// Returns random bits.
     fn random(&self) -> u128;
-    /// Returns the UUID that the agent has chosen for a restored guest.
+    /// Returns the UUID that the agent has chosen for a new guest.
     fn new_id(&self) -> Option<&VmId> {
         None
     }

@@ -31,6 +31,9 @@ pub struct SetArgs {
     /// Rename the guest; its own host name stays
     #[arg(long)]
     name: Option<VmName>,
+    /// Give it another VMID, if another guest has the same one
+    #[arg(long, value_name = "NUMBER")]
+    vmid: Option<u32>,
     /// Replace its notes; an empty text removes them
     #[arg(long, value_name = "TEXT", alias = "description")]
     notes: Option<String>,
@@ -64,6 +67,9 @@ pub struct SetArgs {
     /// Leave the volumes of --remove-disk where they are
     #[arg(long, requires = "remove_disk")]
     keep_disks: bool,
+    /// Detach a disk, which keeps its data
+    #[arg(long, value_name = "DISK", value_delimiter = ',')]
+    detach_disk: Vec<String>,
     /// Attach a detached disk again
     #[arg(long, value_name = "DISK", value_delimiter = ',')]
     attach_disk: Vec<String>,
@@ -171,6 +177,8 @@ pub(super) async fn change_vm(args: SetArgs, client: &Client, console: &mut Cons
     let (cloud_init, clear_cloud_init) = args.cloud_init.read(console)?;
     let changes = VmChanges {
         name: args.name,
+        vmid: args.vmid,
+        detach_disks: args.detach_disk,
         notes: args.notes,
         revert: args.revert,
         no_hotplug: args.no_hotplug,

@@ -65,6 +65,9 @@ pub struct CreateArgs {
     device: Vec<DeviceOptions>,
     #[command(flatten)]
     hardware: HardwareFlags<VmOptions>,
+    /// Its number in the Proxmox API [default: the next one of its node]
+    #[arg(long, value_name = "NUMBER")]
+    vmid: Option<u32>,
     /// The pool that it joins
     #[arg(long, add = pool_completer())]
     pool: Option<String>,
@@ -114,6 +117,9 @@ pub struct CloneArgs {
     /// The storage for the copies [default: that of each disk]
     #[arg(long, add = object_completer("storage"))]
     storage: Option<String>,
+    /// Its number in the Proxmox API [default: the next one of its node]
+    #[arg(long, value_name = "NUMBER")]
+    vmid: Option<u32>,
     /// The pool that the clone joins
     #[arg(long, add = pool_completer())]
     pool: Option<String>,
@@ -175,6 +181,7 @@ pub(super) async fn create_vm(
         nets,
         devices: args.device,
         cloud_init: args.cloud_init.read(console)?,
+        vmid: args.vmid,
         onboot: args.onboot,
         start: args.start || args.ready.wait_ready,
         // Flags such as `--memory` and `--cores` have already been parsed into this value.
@@ -213,6 +220,7 @@ pub(super) async fn clone_vm(args: CloneArgs, client: &Client, console: &mut Con
     let options = CloneOptions {
         target,
         linked,
+        vmid: args.vmid,
         storage: args.storage,
         cloud_init: args.cloud_init.read(console)?,
         start: args.start || args.ready.wait_ready,

@@ -33,6 +33,9 @@ pub(super) fn print_hardware(node: &str, vm: &VmDetails, console: &mut Console) 
     let mut table = Table::default();
     table.add_row(["name", &format!("{node}/{}", vm.name)]);
     table.add_row(["uuid", vm.id.as_str()]);
+    if let Some(vmid) = vm.vmid {
+        table.add_row(["vmid", &vmid.to_string()]);
+    }
     match &vm.container {
         Some(container) => add_container_rows(&mut table, vm, container),
         None => add_vm_rows(&mut table, vm),

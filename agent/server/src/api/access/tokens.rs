@@ -76,6 +76,7 @@ impl Serve<CreateToken> for Agent {
         let token = ApiToken::new(TokenId(rand::random()), rand::random());
         let id = token.id;
         let text = token.text();
+        let hex_text = token.hex_text();
         let commit = commit_access_edits(self, caller, request, move |tx, request| {
             let CreateToken { name, user, scopes, ttl, .. } = request;
             let access = tx.access;
@@ -101,7 +102,10 @@ impl Serve<CreateToken> for Agent {
 
         let created =
             policy.access.token(&id).ok_or_else(|| not_found_error("token", &id.short()))?;
-        Ok(CreatedToken { token: text, about: token_to_api(created, &policy) })
+        let about = token_to_api(created, &policy);
+        let name = about.name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
+        let proxmox = format!("{}!{name}={hex_text}", api::proxmox_user_id(&about.user));
+        Ok(CreatedToken { token: text, proxmox, about })
     }
 }
 

@@ -14,6 +14,8 @@ mod snapshots;
 mod tags;
 mod tree;
 mod vm_redaction;
+mod vmids;
 mod vms;
 
+pub use self::vmids::NumberedGuest;
 pub use self::vms::backups::files::BackupDownload;

@@ -26,6 +26,9 @@ use super::members::list_members;
 use super::{Agent, Serve, Target, VisibilityFilter};
 use crate::api::failure::bad_request;
 
+/// The action of a task that carries out a request to the Proxmox API, by other tasks.
+pub const PROXMOX_ACTION: &str = "proxmox-api.run";
+
 const DEFAULT_LIMIT: u32 = 50;
 
 /// How long one node is waited for, and all together.

@@ -32,16 +32,19 @@ impl VisibilityFilter {
         self.is_allowed(requirement) || self.is_own_job_in_pool(task, requirement)
     }
 
+    fn is_own(&self, task: &TaskEntry) -> bool {
+        match &*self.caller {
+            Caller::Forwarded(forwarded) => forwarded.asker.to_string() == task.user,
+            caller => caller.to_string() == task.user,
+        }
+    }
+
     /// Returns whether the caller has started this job, which creates or removes a VM, and has its
     /// privilege on a pool. The VM is not in that pool for the whole time of the job.
     fn is_own_job_in_pool(&self, task: &TaskEntry, requirement: Requirement<'_>) -> bool {
         let privilege = requirement.privilege;
-        let is_own = match &*self.caller {
-            Caller::Forwarded(forwarded) => forwarded.asker.to_string() == task.user,
-            caller => caller.to_string() == task.user,
-        };
         let mut pools = self.policy.access.pools().all();
-        is_own
+        self.is_own(task)
             && (privilege == Privilege::GuestCreate || task.action == "guest.remove")
             && !self.is_denied(requirement)
             && pools.any(|pool| self.is_allowed(privilege.on(Resource::Path(&pool.path()))))
@@ -51,7 +54,10 @@ impl VisibilityFilter {
     /// result, even without access to the task log, unless a deny rule hides it.
     pub(super) fn can_follow_task(&self, task: &TaskEntry, node: &str) -> bool {
         let can_list = self.is_allowed(Privilege::EventsAudit.on(Resource::Anywhere));
+        // Its guest may not exist yet, or no longer.
+        let is_own_request = task.action == super::PROXMOX_ACTION && self.is_own(task);
         (can_list && self.can_see_task(task, node))
+            || (is_own_request && !self.is_denied(task.requirement(node)))
             || (self.can_control_task(task, node) && !self.is_denied(task.requirement(node)))
     }
 
@@ -86,6 +92,10 @@ impl VisibilityFilter {
             "settings/storage" => self.can_read_below("storage"),
             _ if task.action == "guest.restore-all" => {
                 self.is_allowed_everywhere(Privilege::GuestAudit) && self.can_read_below("storage")
+            }
+            // It has the output of other tasks, as its own user saw that.
+            _ if task.action == super::PROXMOX_ACTION => {
+                self.is_own(&task) || self.is_allowed_everywhere(Privilege::GuestAudit)
             }
             _ if can_name_storages => self.can_read_below("storage"),
             _ => true,

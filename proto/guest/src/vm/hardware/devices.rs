@@ -16,6 +16,9 @@ pub struct DiskOptions {
     pub storage: Option<String>,
     /// Its size. The default is 32 GiB, 64 GiB for Windows, or the size of a larger image.
     pub size: Option<ByteSize>,
+    /// The disk image that a new disk is a copy of. Its default size is then that of the image.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image: Option<ImageRef>,
     /// Its bus. The default is that of the VM's first disk, or else VirtIO, or SATA for Windows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bus: Option<Bus>,

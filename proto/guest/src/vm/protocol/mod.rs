@@ -65,7 +65,7 @@ pub struct VmContext {
     /// Random MAC addresses for new cards, which no known guest or host has.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unused_macs: Vec<String>,
-    /// The UUID of the guest that a restore creates. If it is that of the backup, the guest comes
+    /// The UUID of the guest that the request creates. If it is that of a backup, the guest comes
     /// back as itself. The default is a random one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub new_id: Option<VmId>,

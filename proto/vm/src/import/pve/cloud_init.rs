@@ -105,7 +105,7 @@ impl Translation {
 }
 
 /// Applies an `ipconfig` that has nothing but fixed addresses and gateways.
-fn set_fixed_addresses(options: &mut CloudInitOptions, text: &str) -> Option<()> {
+pub fn set_fixed_addresses(options: &mut CloudInitOptions, text: &str) -> Option<()> {
     let mut addresses = Vec::new();
     let mut gateways = Vec::new();
     for (key, value) in Properties::parse(text, "").0 {

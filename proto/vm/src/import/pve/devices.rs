@@ -24,6 +24,15 @@ impl Translation {
         self.take_watchdog();
     }
 
+    /// Leaves the devices of the host in the configuration.
+    pub(super) fn take_built_in_devices(&mut self) {
+        let has_primary_gpu = false;
+        self.take_display(has_primary_gpu);
+        self.take_channels();
+        self.take_sound();
+        self.take_watchdog();
+    }
+
     /// Returns whether one of them is the primary GPU.
     fn take_pci_devices(&mut self) -> bool {
         let mut has_primary_gpu = false;

@@ -2,7 +2,7 @@
 
 use peerage_guest::vm::hardware::ScsiController;
 use peerage_guest::vm::import::pve_config::{DRIVE_BUSES, Properties, decode_percent};
-use peerage_guest::vm::{ByteSize, Difference, Firmware};
+use peerage_guest::vm::{ByteSize, Difference, DiskOptions, Firmware};
 
 use super::Translation;
 use super::layout::Chipset;
@@ -14,13 +14,47 @@ use crate::models::{DiskBus, emulated_scsi_model};
 use crate::settings::DiskSettings;
 use crate::spec::DrivePort;
 
+/// Returns where a drive is, or `None` if its bus has no such number. A VirtIO disk's port is its number.
+pub fn drive_port(bus: DiskBus, number: u8, is_q35: bool) -> Option<DrivePort> {
+    let (bus, port) = match (bus, number) {
+        // q35 has the IDE drives on the chipset's SATA controller, and the SATA drives on a second.
+        (DiskBus::Ide, 0..4) if is_q35 => (DiskBus::Sata, [0, 2, 1, 3][usize::from(number)]),
+        (DiskBus::Sata, 0..6) if is_q35 => (DiskBus::Sata, 6 + number),
+        (DiskBus::Ide, 4..)
+        | (DiskBus::Sata, 6..)
+        | (DiskBus::Virtio, 16..)
+        | (DiskBus::Scsi, 31..) => {
+            return None;
+        }
+        same => same,
+    };
+    Some(DrivePort { bus, port })
+}
+
+/// Takes the properties of a disk that peerage has too.
+pub fn take_disk_settings(drive: &mut Properties) -> DiskOptions {
+    DiskOptions {
+        serial: drive.take_with("serial", |text| {
+            Some(decode_percent(text)).filter(|serial| is_valid_serial(serial))
+        }),
+        cache: drive.take_with("cache", |mode| mode.parse().ok()),
+        discard: drive.take("discard").map(|mode| mode == "on"),
+        ssd: drive.take_flag("ssd"),
+        backup: drive.take_flag("backup"),
+        ..DiskOptions::default()
+    }
+}
+
 impl Translation {
     pub(super) fn take_drives(&mut self) {
         self.take_scsi_controller();
         let mut cloud_init_drive = None;
         for bus in DRIVE_BUSES {
             for (number, key) in self.config.numbered(bus) {
-                let Some(place) = self.drive_port(bus.into(), number) else { continue };
+                let Some(place) = drive_port(bus.into(), number, self.chipset == Chipset::Q35)
+                else {
+                    continue;
+                };
                 let mut drive = self.take_properties(&key, "file");
                 let volume = drive.take_volume();
                 let is_cdrom = drive.take("media").as_deref() == Some("cdrom");
@@ -67,23 +101,6 @@ impl Translation {
         }
     }
 
-    /// Returns where a drive is, or `None` if its bus has no such number. A VirtIO disk's port is
-    /// its number.
-    fn drive_port(&self, bus: DiskBus, number: u8) -> Option<DrivePort> {
-        let is_q35 = self.chipset == Chipset::Q35;
-        let (bus, port) = match (bus, number) {
-            // q35 has the IDE drives on the chipset's SATA controller, and the SATA drives on a second.
-            (DiskBus::Ide, 0..4) if is_q35 => (DiskBus::Sata, [0, 2, 1, 3][usize::from(number)]),
-            (DiskBus::Sata, 0..6) if is_q35 => (DiskBus::Sata, 6 + number),
-            (DiskBus::Ide, 4..)
-            | (DiskBus::Sata, 6..)
-            | (DiskBus::Virtio, 16..)
-            | (DiskBus::Scsi, 31..) => return None,
-            same => same,
-        };
-        Some(DrivePort { bus, port })
-    }
-
     fn add_disk(&mut self, key: String, volume: &str, place: DrivePort, mut drive: Properties) {
         let Some(size) = self.sizes.remove(&key) else {
             let effect = "the archive lacks the data of this disk, so the VM does not get it";
@@ -96,9 +113,8 @@ impl Translation {
         }
 
         let DrivePort { bus, port } = place;
-        let mut serial = drive.take_with("serial", |text| {
-            Some(decode_percent(text)).filter(|serial| is_valid_serial(serial))
-        });
+        let DiskOptions { mut serial, cache, discard, ssd, backup, .. } =
+            take_disk_settings(&mut drive);
         // A SCSI disk's ID is the name of its drive, and was its serial number before 10.0. libvirt
         // can set the ID only through the serial number.
         if bus == DiskBus::Scsi {
@@ -115,10 +131,10 @@ impl Translation {
         let settings = DiskSettings {
             port: (!is_virtio).then_some(port),
             serial,
-            cache: drive.take_with("cache", |mode| mode.parse().ok()),
-            discard: drive.take("discard").as_deref() == Some("on"),
-            ssd: drive.take_flag("ssd") == Some(true) && !is_virtio,
-            backup: drive.take_flag("backup").unwrap_or(true),
+            cache,
+            discard: discard.unwrap_or_default(),
+            ssd: ssd == Some(true) && !is_virtio,
+            backup: backup.unwrap_or(true),
         };
         self.list_properties(&key, drive);
         let address = is_virtio.then(|| self.chipset.virtio_disk(port));

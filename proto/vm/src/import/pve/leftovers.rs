@@ -134,6 +134,15 @@ fn find_loss(rules: Rules, setting: &str) -> Loss {
     Loss::Visible(NO_EQUIVALENT)
 }
 
+/// Returns the first of a device's remaining properties whose loss the guest or its safety would notice.
+pub fn find_visible_loss(key: &str, properties: &Properties) -> Option<Difference> {
+    properties.0.iter().find_map(|(name, value)| {
+        let setting = format!("{name}={value}");
+        let Loss::Visible(effect) = find_loss(PROPERTY_RULES, &setting) else { return None };
+        Some(Difference::visible(key, setting, effect))
+    })
+}
+
 impl Translation {
     pub(super) fn list_properties(&mut self, key: &str, properties: Properties) {
         let mut by_loss = BTreeMap::<Loss, Vec<String>>::new();

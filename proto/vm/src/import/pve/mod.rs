@@ -9,6 +9,7 @@ mod drives;
 mod layout;
 mod leftovers;
 mod nics;
+mod options;
 mod platform;
 
 use std::collections::BTreeMap;
@@ -16,7 +17,12 @@ use std::collections::BTreeMap;
 use peerage_guest::vm::import::pve_config::{Properties, PveConfig, parse_flag};
 use peerage_guest::vm::printable;
 
+pub use self::cloud_init::set_fixed_addresses;
+pub use self::drives::{drive_port, take_disk_settings};
 use self::layout::Chipset;
+pub use self::leftovers::find_visible_loss;
+pub use self::nics::take_model_and_mac;
+pub use self::options::{PveMachine, read_machine};
 pub(crate) use self::platform::parse_version;
 use super::ForeignVm;
 use crate::{Result, fail};
@@ -74,14 +80,7 @@ pub fn translate(source: &PveSource, dropped: &[String]) -> Result<ForeignVm> {
     vm.summary.obstacles = config.obstacles();
     vm.firewall.text.clone_from(&source.firewall);
 
-    let mut translation = Translation {
-        config,
-        sizes,
-        vm,
-        chipset: Chipset::I440fx,
-        version: UNPINNED_VERSION,
-        windows_version: 0,
-    };
+    let mut translation = Translation::new(config, sizes, vm);
     translation.take_options();
     translation.take_platform()?;
     translation.take_devices();
@@ -94,6 +93,17 @@ pub fn translate(source: &PveSource, dropped: &[String]) -> Result<ForeignVm> {
 }
 
 impl Translation {
+    fn new(config: PveConfig, sizes: BTreeMap<String, u64>, vm: ForeignVm) -> Self {
+        Self {
+            config,
+            sizes,
+            vm,
+            chipset: Chipset::I440fx,
+            version: UNPINNED_VERSION,
+            windows_version: 0,
+        }
+    }
+
     fn take_options(&mut self) {
         self.vm.is_template = self.take_flag("template") == Some(true);
         self.vm.is_protected = self.take_flag("protection") == Some(true);

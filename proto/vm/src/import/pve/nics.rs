@@ -2,6 +2,7 @@
 
 use peerage_guest::vm::Difference;
 use peerage_guest::vm::import::SourceNic;
+use peerage_guest::vm::import::pve_config::Properties;
 use peerage_guest::vm::mac::is_usable_prefix;
 use peerage_inventory::mac as parse_mac;
 
@@ -26,22 +27,26 @@ const MODELS: &[&str] = &[
     "pcnet",
 ];
 
+/// Takes the model and the MAC address of a card. `virtio=MAC` is short for `model=virtio,macaddr=MAC`.
+pub fn take_model_and_mac(card: &mut Properties) -> (Option<&'static str>, Option<String>) {
+    let mut model =
+        card.take_with("model", |name| MODELS.iter().copied().find(|known| *known == name));
+    let mut mac = card.take("macaddr");
+    for name in MODELS {
+        if let Some(value) = card.take(name) {
+            model = Some(name);
+            mac = Some(value);
+        }
+    }
+    // This is another name of the default model.
+    (model, mac.or_else(|| card.take("e1000-82540em")))
+}
+
 impl Translation {
     pub(super) fn take_nics(&mut self) -> Result<()> {
         for (number, key) in self.config.numbered("net") {
             let mut card = self.take_properties(&key, "model");
-            // `virtio=MAC` is short for `model=virtio,macaddr=MAC`.
-            let mut model =
-                card.take_with("model", |name| MODELS.iter().copied().find(|known| *known == name));
-            let mut mac_text = card.take("macaddr");
-            for name in MODELS {
-                if let Some(value) = card.take(name) {
-                    model = Some(name);
-                    mac_text = Some(value);
-                }
-            }
-            // This is another name of the default model.
-            let mac_text = mac_text.or_else(|| card.take("e1000-82540em"));
+            let (model, mac_text) = take_model_and_mac(&mut card);
             let model = NicModel::from(model.unwrap_or("e1000"));
 
             let mac = mac_text.as_deref().and_then(parse_mac).filter(|mac| is_usable_prefix(mac));

@@ -4,6 +4,7 @@ mod archives;
 mod copy;
 mod placement;
 pub(super) mod send;
+mod stream;
 mod upload;
 
 use peerage_access_proto::Caller;

@@ -31,6 +31,7 @@ impl Serve<ChangeVm> for Agent {
         authorize_changes(&visibility, &self.id(), &vm, &request)?;
 
         let ChangeVm { uuid, mut changes, dry_run, .. } = request;
+        let vmid = changes.vmid.take();
         let mut planner = Planner::for_vm(self, caller, &vm, used_paths(&changes)).await?;
         check_growing_disks(&planner, &visibility, &vm, &changes).await?;
         resolve_devices(&mut planner, &vm, &mut changes).await?;
@@ -50,7 +51,7 @@ impl Serve<ChangeVm> for Agent {
             self.vms.add_failover_facts(&mut planner.context).await?;
         }
 
-        let images: Vec<ImageRef> = changes.cd_images().cloned().collect();
+        let images: Vec<ImageRef> = changes.drive_images().cloned().collect();
         let reverts = changes.revert;
         let request = VmRequest::Change(uuid, Box::new(changes));
         let plan = planner.plan_with_images(&request, &images).await?;
@@ -65,6 +66,9 @@ impl Serve<ChangeVm> for Agent {
                 visibility.authorize_use(&storage_path(&replica.lease_storage))?;
             }
             planner.warnings.extend(self.failover_warnings(caller, &plan).await?);
+        }
+        if let Some(vmid) = vmid {
+            self.renumber(caller, &vm.id, vmid, dry_run).await?;
         }
         Ok(planner.submit(request, self.with_preferred_names(plan), dry_run).await)
     }
@@ -210,7 +214,7 @@ async fn resolve_devices(
     vm: &VmDetails,
     changes: &mut VmChanges,
 ) -> ApiResult<()> {
-    for iso in changes.cd_images() {
+    for iso in changes.drive_images() {
         planner.check_image(iso)?;
     }
     let preferred_storage = vm.disks.first().and_then(|disk| disk.storage.as_deref());
@@ -233,7 +237,7 @@ fn used_paths(changes: &VmChanges) -> Vec<String> {
     let added = changes.add_disks.iter().filter_map(|disk| disk.storage.as_deref());
     let mut paths: Vec<String> = added.map(storage_path).collect();
     paths.extend(changes.move_disks.iter().map(|request| storage_path(&request.storage)));
-    paths.extend(changes.cd_images().map(|iso| storage_path(iso.storage())));
+    paths.extend(changes.drive_images().map(|iso| storage_path(iso.storage())));
     paths.extend(added_and_changed_nics(changes).iter().map(|nic| network_path(&nic.network)));
     paths
 }

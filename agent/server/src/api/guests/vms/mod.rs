@@ -58,7 +58,8 @@ impl Serve<GetVm> for Agent {
         }
 
         let context = self.vms.settings().await?.context();
-        let vm = self.vms.query_vm(VmRequest::Show(request.uuid), context).await?;
+        let mut vm = self.vms.query_vm(VmRequest::Show(request.uuid), context).await?;
+        vm.vmid = self.vms.vmids().get(vm.id.as_str()).map(|assignment| assignment.vmid);
         Ok(self.with_preferred_names(vm))
     }
 }

@@ -68,6 +68,7 @@ fn parse_request(page: &VmView, entries: &Entries) -> Result<CloneVm, EntryError
         name: entries.require("name", view.messages().vms.enter_value)?,
         options: CloneOptions {
             target: entries.text("target"),
+            vmid: None,
             linked: entries.parse("linked")?,
             storage: entries.text("storage"),
             cloud_init: entries.parse_cloud_init(view)?,

@@ -133,6 +133,7 @@ fn render_header_buttons(page: &VmView, may_modify: bool) -> Markup {
     let Capabilities { has_virtual_hardware, has_host_mounts, .. } = *vm.id.capabilities();
     html! {
         div.acts {
+            @if let Some(vmid) = vm.vmid { span.tag #vmid { "VMID " (vmid) } }
             @if vm.template { span.tag #is-template { (labels.template) } }
             @if may_modify {
                 @if has_virtual_hardware && !vm.template {

@@ -43,6 +43,7 @@ impl Serve<CloneVm> for Agent {
         }
 
         let CloneVm { node, uuid, name, mut options, pool: named_pool, dry_run } = request;
+        let vmid = options.vmid.take();
         let source = self.read_local_vm(caller, &uuid).await?;
         // The planner waits briefly for these networks and storages, if they are being set up.
         let mut paths: Vec<String> =
@@ -74,7 +75,8 @@ impl Serve<CloneVm> for Agent {
         for image in plan.cd_images().filter_map(|iso| iso.parse::<ImageRef>().ok()) {
             planner.check_image(&image)?;
         }
-        let (request, plan) = self.add_default_dns(&mut planner, request, plan).await?;
+        let (request, mut plan) = self.add_default_dns(&mut planner, request, plan).await?;
+        planner.reserve_vmid(vmid, &mut plan, dry_run).await?;
         let mut task = planner.submit_with(request, plan, dry_run, follow_up).await;
         if let Some(target) = target
             && let Some(membership) = self.node.membership()

@@ -60,7 +60,8 @@ impl Agent {
         }
 
         let CreateVm { name, mut options, dry_run, .. } = request;
-        if options.disks.is_empty() {
+        let vmid = options.vmid.take();
+        if options.disks.is_empty() && (!options.diskless || options.image.is_some()) {
             options.disks.push(DiskOptions::default());
         }
         let mut planner = Planner::new(self, caller, &used_paths(&options)).await?;
@@ -77,13 +78,14 @@ impl Agent {
         planner.notes.extend(self.duplicate_mac_warnings(caller, nics, changed_vm).await);
 
         let images: Vec<ImageRef> =
-            options.image.iter().chain(options.cd_images()).cloned().collect();
+            options.image.iter().chain(options.drive_images()).cloned().collect();
         let request = VmRequest::Create(name.clone(), Box::new(options));
         let (plan, ()) = tokio::try_join!(
             planner.plan_with_images(&request, &images),
             self.check_vm_name(caller, name.as_str())
         )?;
-        let (request, plan) = self.add_default_dns(&mut planner, request, plan).await?;
+        let (request, mut plan) = self.add_default_dns(&mut planner, request, plan).await?;
+        planner.reserve_vmid(vmid, &mut plan, dry_run).await?;
         Ok(planner.submit(request, plan, dry_run).await)
     }
 }
@@ -104,18 +106,18 @@ impl VisibilityFilter {
 }
 
 /// Checks the images, storages and networks in the options, and fills in those that are left open.
-/// The options must have a disk.
 async fn resolve_devices(planner: &mut Planner<'_>, options: &mut VmOptions) -> ApiResult<()> {
     planner.resolve_catalog_image(options).await?;
     if let Some(image) = &options.image {
         planner.check_image(image)?;
     }
-    for iso in options.cd_images() {
+    for iso in options.drive_images() {
         planner.check_image(iso)?;
     }
 
     let image_storage = options.image.as_ref().map(|image| image.storage().to_owned());
-    let preferred_storage = options.disks[0].storage.clone().or(image_storage);
+    let preferred_storage =
+        options.disks.first().and_then(|disk| disk.storage.clone()).or(image_storage);
     planner.place_disks(&mut options.disks, preferred_storage.as_deref()).await?;
     match &mut options.nets {
         None => options.nets = Some(planner.choose_default_nets().await?),
@@ -144,7 +146,7 @@ fn name_default_user(options: &mut VmOptions) {
 
 /// Returns the IDs of the storages that the options name.
 pub(super) fn named_storages(options: &VmOptions) -> Vec<&str> {
-    let image_storages = options.image.iter().chain(options.cd_images()).map(ImageRef::storage);
+    let image_storages = options.image.iter().chain(options.drive_images()).map(ImageRef::storage);
     let disk_storages = options.disks.iter().filter_map(|disk| disk.storage.as_deref());
     // An image of the catalog need not name a storage.
     image_storages.filter(|id| !id.is_empty()).chain(disk_storages).collect()

@@ -18,7 +18,7 @@ use peerage_guest::vm::{StorageUse, VmContext, VmRequest};
 use peerage_inventory::Kind;
 use peerage_types::id::PoolId;
 use peerage_vms::sentences::describe_pool;
-use peerage_vms::{FollowUp, JobExtras, Restoration, VmSettings, vm_error};
+use peerage_vms::{FollowUp, JobExtras, Restoration, VmSettings, VmidReservation, vm_error};
 use tokio::sync::OnceCell;
 
 use self::images::ImageFetch;
@@ -55,6 +55,8 @@ pub(super) struct Planner<'a> {
     fetches: Vec<ImageFetch>,
     /// The pool that a new VM joins.
     pool: Option<PoolId>,
+    /// The VMID of a new guest, if the request names one.
+    vmid: Option<VmidReservation>,
     /// What the guest that a restore creates gets in the replica.
     pub(super) restoration: Option<Restoration>,
     /// Remarks for the user, such as why a default was chosen.
@@ -93,6 +95,7 @@ impl<'a> Planner<'a> {
             offer: OnceCell::new(),
             fetches: Vec::new(),
             pool: None,
+            vmid: None,
             restoration: None,
             notes: Vec::new(),
             warnings: Vec::new(),
@@ -153,6 +156,23 @@ impl<'a> Planner<'a> {
             let name = self.visibility.policy.access.pools().name_of(&id);
             self.notes.push(describe_pool(self.kind, &name));
         }
+    }
+
+    /// Chooses the UUID of the new guest, and gives that the VMID. It comes after all other checks.
+    pub(super) async fn reserve_vmid(
+        &mut self,
+        vmid: Option<u32>,
+        plan: &mut VmDetails,
+        is_dry_run: bool,
+    ) -> ApiResult<()> {
+        let Some(vmid) = vmid else { return Ok(()) };
+        if is_dry_run {
+            return self.agent.vms.check_vmid(vmid);
+        }
+        plan.id = VmId::for_kind(self.kind, rand::random());
+        self.vmid = Some(self.agent.vms.reserve_vmid(&plan.id, vmid).await?);
+        self.context.new_id = Some(plan.id.clone());
+        Ok(())
     }
 
     pub(super) fn withhold_devices(&mut self) {
@@ -396,7 +416,9 @@ impl<'a> Planner<'a> {
         is_dry_run: bool,
         follow_up: Option<FollowUp>,
     ) -> VmTask {
-        let Self { agent, mut context, notes, mut warnings, fetches, pool, restoration, .. } = self;
+        let Self {
+            agent, mut context, notes, mut warnings, fetches, pool, restoration, vmid, ..
+        } = self;
         let cards = connected_cards(&request, &plan);
         if !cards.is_empty() {
             warnings.extend(address_warnings(&cards, &plan, &self.settings).await);
@@ -415,7 +437,7 @@ impl<'a> Planner<'a> {
             None
         } else {
             let fetch = |job| agent.clone().fetch_images(fetches, job);
-            let extras = JobExtras { warnings, pool, restoration, follow_up };
+            let extras = JobExtras { warnings, pool, restoration, follow_up, vmid };
             Some(agent.vms.start_job_after(fetch, request, context, &plan, &user, extras).await)
         };
         VmTask { node, task, plan, notes }

@@ -3,4 +3,5 @@
 mod firewall;
 mod life_cycle;
 mod long;
+mod proxmox_api;
 mod site;
