@@ -50,7 +50,9 @@ def vm():
         "net0": "virtio,bridge=backend,firewall=1",
     }
     refused(400, "hostpci0", node.qemu.post, vmid=100, hostpci0="01:00")
-    wait(second, node.qemu.post(vmid=100, pool="dev", **options, **devices))
+    upid = node.qemu.post(vmid=100, pool="dev", **options, **devices)
+    assert 100 in listed()
+    wait(second, upid)
     guest = second.nodes("pve-1").qemu(100)
     config = guest.config.get()
     assert config | options == config, config

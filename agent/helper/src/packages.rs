@@ -336,6 +336,6 @@ mod tests {
 
         files.pop();
         let error = missing(host_with(&files).path()).unwrap_err().to_string();
-        assert!(error.ends_with("Debian calls dnsmasq-base"), "{error}");
+        assert!(error.ends_with("Debian calls wireguard-tools"), "{error}");
     }
 }

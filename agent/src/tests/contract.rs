@@ -30,6 +30,11 @@ const NEED_CA_OR_HELPER: &[&str] = &[
     "POST vms/{node}/{uuid}/clone",
     "POST vms/{node}/{uuid}/remove",
     "POST vms/adopt",
+    "GET vms/{node}/{uuid}/firewall",
+    "PATCH vms/{node}/{uuid}/firewall",
+    "GET firewall/test",
+    "POST forwards/{node}",
+    "DELETE forwards/{node}/{protocol}/{port}",
     "POST vms/import",
     "GET archives/{storage}",
     "GET archives/{storage}/{name}",
@@ -186,6 +191,8 @@ where
                         || route.ends_with("/alerts")
                         || route.ends_with("/ssh")
                         || route.contains("/replica")
+                        || route.contains("firewall")
+                        || route.contains(" forwards/")
                         || route.ends_with("/recover"))
                         && error.code == ErrorCode::NotFound,
                 "{route}: {error:?}"
@@ -239,6 +246,7 @@ fn setup_commands(route: &str) -> &'static [&'static str] {
             &["settings set storage/isos type=dir path=/mnt/isos content=iso --wait all"]
         }
         "DELETE pools/{pool}/guests/{node}/{engine}/{key}" => &["pool add-guest dev pve-2/web"],
+        _ if route.contains(" firewall/definitions/") => &["firewall set pve-7 192.0.2.1"],
         "GET ca" | "POST ca/rotate" => &["ca init"],
         _ if route.contains(" certs") => &["ca init", "cert add pve-7 db.internal --ca internal"],
         _ if route.contains(" acme/") => &[

@@ -99,6 +99,14 @@ impl Examples {
             "user" if operation == "access/sessions/{id}" || operation == "access/sessions" => {
                 return None;
             }
+            "kind" if operation.starts_with("firewall/") => json!("set"),
+            "group" if operation == "firewall/rules" => return None,
+            "change" if operation.contains("firewall") => json!({}),
+            "from" | "to" if operation == "firewall/test" => json!("shop"),
+            "service" if operation == "firewall/test" => json!("tcp/22"),
+            "protocol" if operation.starts_with("forwards") => json!("tcp"),
+            "port" | "guest_port" if operation.starts_with("forwards") => json!(8080),
+            "guest" if operation.starts_with("forwards") => json!("web"),
             "user" => json!("alice"),
             "realm" => json!("corp"),
             "type" if is_access => json!("oidc"),

@@ -156,10 +156,10 @@ pub struct Rule {
     /// The direction of the connections.
     #[serde(default)]
     pub direction: Direction,
-    /// The protocols and destination ports. None means all.
+    /// The protocols and destination ports. An empty list means all.
     #[serde(default)]
     pub services: Vec<Service>,
-    /// The sources of what comes in, or the destinations of what goes out. None means all.
+    /// The sources of what comes in, or the destinations of what goes out. An empty list means all.
     #[serde(default)]
     pub peers: Vec<Peer>,
     /// The number of the only network card that it applies to, such as 1 for `net1`.

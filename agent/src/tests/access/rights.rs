@@ -116,6 +116,16 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("POST", "vms/{node}/{uuid}/clone", "guest.clone", "/nodes/x/guests/x"),
     ("POST", "vms/{node}/{uuid}/remove", "guest.modify", "/nodes/x/guests/x"),
     ("POST", "guests/{node}/{engine}/{key}/migrate", "guest.migrate", "/nodes/x/guests/x"),
+    ("GET", "firewall", "guest.audit", "any"),
+    ("PATCH", "firewall/rules", "dc.modify", "/"),
+    ("PATCH", "firewall/definitions/{kind}/{name}", "dc.modify", "/"),
+    ("DELETE", "firewall/definitions/{kind}/{name}", "dc.modify", "/"),
+    ("GET", "firewall/test", "guest.audit", "any"),
+    ("GET", "vms/{node}/{uuid}/firewall", "guest.audit", "/nodes/x/guests/x"),
+    ("PATCH", "vms/{node}/{uuid}/firewall", "guest.modify", "/nodes/x/guests/x"),
+    ("GET", "forwards", "node.audit", "any"),
+    ("POST", "forwards/{node}", "node.modify", "/nodes/x"),
+    ("DELETE", "forwards/{node}/{protocol}/{port}", "node.modify", "/nodes/x"),
     ("GET", "vm-health", "guest.audit", "any"),
     ("GET", "vm-statistics", "guest.audit", "any"),
     ("POST", "vms/{node}/{uuid}/acknowledge", "guest.power", "/nodes/x/guests/x"),
@@ -345,6 +355,8 @@ fn each_operation_requires_its_documented_privilege() {
             // Its handler leaves out the VMs that the caller may not see.
             let checks_items = checks_items || path == "members/{node}/vms" || path == "failover";
             let checks_items = checks_items || path == "replication" || path == "hosts/{node}/replicas";
+            // Their handlers leave out the rules and the guests that the caller may not see.
+            let checks_items = checks_items || path == "firewall" || path == "firewall/test";
             // A pool is no `Resource`, so these handlers check its path, or else the node.
             let checks_items = checks_items || path.starts_with("pools") || path == "vms";
             // Only its manifest says whose VM a backup has.

@@ -27,8 +27,10 @@ impl<'t> File<'t> {
         let mut options = Vec::new();
         let mut ignored = Vec::new();
         let mut section = &mut ignored;
-        let mut lines =
-            text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let mut lines = peerage_types::text::strip_bom(text)
+            .lines()
+            .map(str::trim)
+            .filter(|line| !line.is_empty() && !line.starts_with('#'));
         for line in lines.by_ref().take(LINES_MAX) {
             let Some(header) =
                 without_comment(line).strip_prefix('[').and_then(|rest| rest.strip_suffix(']'))

@@ -69,7 +69,7 @@ fn default_vm_has_no_difference_and_keeps_its_ids() {
 #[test]
 fn each_setting_that_is_not_kept_is_listed() {
     let settings = [
-        ("net1: virtio=BC:24:11:00:00:02,bridge=a,firewall=1", true),
+        ("net1: virtio=BC:24:11:00:00:02,bridge=a,rate=1", true),
         ("net1: virtio=BC:24:11:00:00:02,bridge=a,link_down=1", true),
         ("net1: virtio=BC:24:11:00:00:02,bridge=a,trunks=2;3", true),
         ("net1: virtio=BC:24:11:00:00:02,bridge=a,mtu=9000", true),

@@ -6,6 +6,7 @@
 use std::fs;
 use std::process::Command;
 
+use peerage_tests::ports::ReservedPorts;
 use peerage_tests::{Agent, ProcessOutput, binary};
 
 /// Timeout for the commands of one topic, in seconds.
@@ -54,6 +55,12 @@ fn guide_commands_succeed() {
             continue;
         }
         let hosts = hosts_for_topic(&topic);
+        // No topic may listen on a fixed port.
+        let ports = ReservedPorts::reserve_any();
+        let port = format!("proxmox_api_port={}", ports.port() + 1);
+        if topic == "proxmox-api" {
+            assert_eq!(hosts[0].run_cli(&["settings", "set", "options", &port]).code, 0);
+        }
         let block = |(is_other, commands): &(bool, String)| {
             let socket = hosts[usize::from(*is_other)].socket();
             format!("export PEERAGE_SOCKET={}\n{commands}\n", socket.display())

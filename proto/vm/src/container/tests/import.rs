@@ -48,7 +48,7 @@ fn container_keeps_its_settings_and_each_loss_needs_consent() {
     assert!(!spec.nesting && !spec.onboot && spec.mounts.is_empty());
 
     let raw = ["lxc.apparmor.profile", "lxc.cgroup2.devices.allow"];
-    assert_eq!(losses, ["unprivileged", "mp1", "features", "features", raw[0], raw[1]]);
+    assert_eq!(losses, ["unprivileged", "mp1", "features", "features", raw[0], raw[1], "firewall"]);
 }
 
 #[test]

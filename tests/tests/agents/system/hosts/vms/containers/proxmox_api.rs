@@ -114,7 +114,7 @@ mod long {
         prints(first, "peerage guest hardware named-pve-1 | tr -s ' '", "vmid 500");
 
         api.site[1].power_cut();
-        wait_for(&api.site[0], "peerage node show pve-2", "offline");
+        wait_for(&api.site[0], "peerage node show pve-2", "down");
         let list: Value = serde_json::from_str(&api.get(0, "cluster/resources?type=vm")).unwrap();
         let guests = list["data"].as_array().unwrap();
         let vmids = std::collections::BTreeSet::from_iter(
