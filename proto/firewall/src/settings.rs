@@ -73,12 +73,14 @@ impl Scope {
         document.map(|document| read_rules(document).entries).unwrap_or_default()
     }
 
-    /// Returns the edit that replaces its rules.
-    pub fn edit(&self, replica: &Replica, rules: &[Rule]) -> (Path, Edit) {
+    /// Returns the edits that replace its rules.
+    pub fn edits(&self, replica: &Replica, rules: &[Rule]) -> Vec<(Path, Edit)> {
+        let path = self.path();
         if rules.is_empty() && !matches!(self, Self::Group(_)) {
-            return system_record::remove(self.path());
+            let exists = replica.document(&path).is_some_and(|document| document.exists());
+            return Vec::from_iter(exists.then(|| system_record::remove(path)));
         }
-        list_edit(replica, self.path(), rules)
+        vec![list_edit(replica, path, rules)]
     }
 }
 

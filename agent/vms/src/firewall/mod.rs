@@ -325,7 +325,7 @@ impl Vms {
             let rules =
                 Some(original.read(replica)).filter(|rules| !rules.is_empty()).unwrap_or(saved);
             let is_new = !rules.is_empty() && scope.read(replica).is_empty();
-            let mut edits = Vec::from_iter(is_new.then(|| scope.edit(replica, &rules)));
+            let mut edits = if is_new { scope.edits(replica, &rules) } else { Vec::new() };
             // The original has these tags, so they are valid.
             edits.extend(views.labels.tag_edit(&me, Some(&guest), (&tags, &[])).ok().flatten());
             edits

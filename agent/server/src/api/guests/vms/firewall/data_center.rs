@@ -94,7 +94,7 @@ impl Serve<ChangeFirewallRules> for Agent {
                 ));
             }
             let rules = settings.changed_rules(&scope, change).map_err(firewall_error)?;
-            Ok((FirewallChange { message, warnings }, vec![scope.edit(replica, &rules)]))
+            Ok((FirewallChange { message, warnings }, scope.edits(replica, &rules)))
         });
         committed.await
     }

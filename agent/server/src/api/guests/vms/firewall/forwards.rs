@@ -7,7 +7,7 @@ use peerage_api::firewall::FirewallChange;
 use peerage_api::forwards::{
     AddPortForward, ForwardState, ListPortForwards, ListedForward, RemovePortForward, Transport,
 };
-use peerage_api::guests::vms::{GetVm, VmId, vm_resource};
+use peerage_api::guests::vms::{GetVm, VmDetails, VmId, vm_resource};
 use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
 use peerage_apply::NetworkState;
 use peerage_firewall::{Action, Direction, Origin, Ports};
@@ -65,34 +65,28 @@ impl Serve<ListPortForwards> for Agent {
 
 impl Serve<AddPortForward> for Agent {
     async fn serve(&self, caller: &Caller, request: AddPortForward) -> ApiResult<FirewallChange> {
-        if let Target::There(other) = self.resolve_target(&request.node)? {
+        let target = self.resolve_target(&request.node)?;
+        let guest = self.find_managed_guest(caller, &request.guest).await.at_field("guest")?;
+        let uuid: VmId = guest.key.parse().map_err(bad_request)?;
+        self.visibility_filter(caller)
+            .authorize(Privilege::GuestModify.on(vm_resource(&guest.node_id, &uuid)))?;
+        let owner = self.resolve_node_id(&guest.node_id)?;
+        self.check_has_firewall(owner)?;
+        let facts = self.vms.firewall_facts().await?;
+        // A forwarded request cannot go on to the guest's node, so the first node asks it.
+        if owner == self.node.id() || !matches!(caller, Caller::Forwarded(_)) {
+            check_is_routed(
+                &facts,
+                &self.serve(caller, GetVm { node: guest.node_id, uuid }).await?,
+            )?;
+        }
+        if let Target::There(other) = target {
             self.check_has_firewall(other.id)?;
             let request = AddPortForward { node: other.id.to_string(), ..request };
             return self.ask(caller, other, &request).await;
         }
 
-        let AddPortForward { protocol, port, guest, guest_port, .. } = request;
-        let guest = self.find_managed_guest(caller, &guest).await.at_field("guest")?;
-        let uuid: VmId = guest.key.parse().map_err(bad_request)?;
-        self.visibility_filter(caller)
-            .authorize(Privilege::GuestModify.on(vm_resource(&guest.node_id, &uuid)))?;
-        self.check_has_firewall(self.resolve_node_id(&guest.node_id)?)?;
-        let vm = self.serve(caller, GetVm { node: guest.node_id, uuid }).await?;
-        let facts = self.vms.firewall_facts().await?;
-        let gateways = &facts.policy.ownership.networks.gateways;
-        if !vm
-            .nets
-            .iter()
-            .filter_map(|nic| gateways.get(&nic.network))
-            .flatten()
-            .any(IpAddr::is_ipv4)
-        {
-            let message = format!(
-                "{} is on no vnet that has an IPv4 gateway, so no node routes to it",
-                vm.name
-            );
-            return Err(refused_error(message).hint("see `peerage guide network`").at("guest"));
-        }
+        let AddPortForward { protocol, port, guest_port, .. } = request;
         self.check_port_is_free(&facts, protocol, port.get()).at_field("port")?;
 
         let node = self.node.name();
@@ -104,10 +98,10 @@ impl Serve<AddPortForward> for Agent {
             guest_port: guest_port.get(),
             target: None,
         };
-        let name = &vm.name;
+        let name = &guest.name;
         let message = format!("{protocol}/{port} of {node} leads to {name}:{guest_port}");
         let mut warnings = Vec::new();
-        if vm.firewall.enabled && !may_let_in(&facts, &forward) {
+        if facts.switches_of(&forward.guest).enabled && !may_let_in(&facts, &forward) {
             warnings.push(format!(
                 "the firewall of {name} drops that port: `peerage firewall allow {name} \
                  {protocol}/{guest_port}` opens it"
@@ -204,6 +198,16 @@ impl Agent {
         }
         Ok(())
     }
+}
+
+fn check_is_routed(facts: &FirewallFacts, vm: &VmDetails) -> ApiResult<()> {
+    let gateways = &facts.policy.ownership.networks.gateways;
+    if vm.nets.iter().filter_map(|nic| gateways.get(&nic.network)).flatten().any(IpAddr::is_ipv4) {
+        return Ok(());
+    }
+    let message =
+        format!("{} is on no vnet that has an IPv4 gateway, so no node routes to it", vm.name);
+    Err(refused_error(message).hint("see `peerage guide network`").at("guest"))
 }
 
 fn find_forward<'f>(

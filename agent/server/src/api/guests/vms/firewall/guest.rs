@@ -269,7 +269,7 @@ impl Serve<ChangeGuestFirewall> for Agent {
             let rules = Settings::read_for(replica, &scope)
                 .changed_rules(&scope, change)
                 .map_err(firewall_error)?;
-            Ok(vec![scope.edit(replica, &rules)])
+            Ok(scope.edits(replica, &rules))
         })
         .await?;
         if is_local {

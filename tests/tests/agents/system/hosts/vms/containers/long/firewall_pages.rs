@@ -56,7 +56,7 @@ fn guest_is_filtered_and_published_by_clicking() {
         browser.wait_for_text("#firewall-rules", "allow in ssh from set:office");
         wait_for(host, &fetch("web", "10.7.0.6:22"), "hello");
         confirm(browser, "[data-key='set:office']");
-        browser.wait_for_text("main", "a rule names the set office");
+        browser.wait_for_text("main", "rule names the set office");
 
         browser.choose_option("Node", "pve-1");
         browser.fill_field("Node's port", "tcp/8022");
