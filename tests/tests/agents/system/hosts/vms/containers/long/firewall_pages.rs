@@ -57,6 +57,8 @@ fn guest_is_filtered_and_published_by_clicking() {
         wait_for(host, &fetch("web", "10.7.0.6:22"), "hello");
         confirm(browser, "[data-key='set:office']");
         browser.wait_for_text("main", "rule names the set office");
+        let errors = browser.console_errors();
+        assert!(errors.iter().all(|error| error.contains("status of 409")), "{errors:?}");
 
         browser.choose_option("Node", "pve-1");
         browser.fill_field("Node's port", "tcp/8022");
