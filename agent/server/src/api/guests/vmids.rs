@@ -178,8 +178,8 @@ impl Agent {
             .hint("start that node, or remove it"))
     }
 
-    /// Keeps the copy that counts of a guest that two nodes list, as during a migration or after a
-    /// recovery. If that cannot be told, both stay.
+    /// Keeps the current copy of a guest that two nodes list, as during a migration or after a
+    /// recovery. If it is unknown which is current, both stay.
     async fn drop_second_copies(&self, guests: &mut Vec<Guest>) -> ApiResult<()> {
         let mut seen = BTreeSet::new();
         let keys = guests.iter().map(|guest| &guest.key);
