@@ -240,7 +240,7 @@ mod tests {
             self.0.load()
         }
 
-        fn commit(&mut self, writes: &[Write]) -> Result<(), StoreError> {
+        fn append(&mut self, writes: &[Write]) -> Result<(), StoreError> {
             self.0.commit(writes)
         }
 

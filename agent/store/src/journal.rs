@@ -7,6 +7,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Seek as _, SeekFrom, Write as _};
+use std::mem;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -55,6 +56,8 @@ pub struct Journal {
     end: u64,
     /// The number of the last commit.
     commit: u64,
+    /// The size of the commit at `end` that is written, but not synced yet.
+    unsynced_bytes: u64,
     /// The sizes of the live records.
     live: LiveBytes,
     /// File size above which the journal is compacted automatically, in bytes. It is raised after a
@@ -113,6 +116,7 @@ impl Journal {
             label: None,
             end: 0,
             commit: 0,
+            unsynced_bytes: 0,
             live: LiveBytes::default(),
             rewrite_threshold: COMPACT_BYTES_MIN,
             rewrite_failed: false,
@@ -297,8 +301,8 @@ impl Journal {
         }
     }
 
-    /// Appends the encoded records of one commit and syncs them.
-    fn append_commit(&mut self, out: &[u8]) -> Result<(), StoreError> {
+    /// Appends the encoded records of one commit.
+    fn append_records(&mut self, out: &[u8]) -> Result<(), StoreError> {
         if let Err(error) = self.file.write_all_at(out, self.end) {
             let error = self.io_error("write", &error);
             // Running out of space is recoverable without a restart, provided that the partial
@@ -312,13 +316,7 @@ impl Journal {
             }
             return Err(error);
         }
-        if let Err(error) = self.file.sync_data() {
-            let error = self.io_error("sync", &error);
-            self.fatal_error = Some(error.clone());
-            return Err(error);
-        }
-        self.end += out.len() as u64;
-        self.commit += 1;
+        self.unsynced_bytes = out.len() as u64;
         Ok(())
     }
 
@@ -339,7 +337,7 @@ impl Disk for Journal {
         Ok(self.build_recovered_state(scanned.replay.contents))
     }
 
-    fn commit(&mut self, writes: &[Write]) -> Result<(), StoreError> {
+    fn append(&mut self, writes: &[Write]) -> Result<(), StoreError> {
         if let Some(error) = &self.fatal_error {
             return Err(error.clone());
         }
@@ -357,7 +355,7 @@ impl Disk for Journal {
             record::append_record(&mut out, self.end, position, &subject, &value);
         }
         self.has_close_marker = false;
-        self.append_commit(&out)?;
+        self.append_records(&out)?;
 
         for write in writes {
             self.live.record_write(write);
@@ -365,6 +363,21 @@ impl Disk for Journal {
         if writes.iter().any(|write| matches!(write, Write::Repaired | Write::ClearReplica)) {
             self.dropped_damage = Damage::default();
         }
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<(), StoreError> {
+        let bytes = mem::take(&mut self.unsynced_bytes);
+        if bytes == 0 {
+            return Ok(());
+        }
+        if let Err(error) = self.file.sync_data() {
+            let error = self.io_error("sync", &error);
+            self.fatal_error = Some(error.clone());
+            return Err(error);
+        }
+        self.end += bytes;
+        self.commit += 1;
         Ok(())
     }
 
@@ -448,7 +461,8 @@ impl Disk for Journal {
             let mut out = Vec::new();
             let position = RecordPosition { commit: before + 1, index: 0, last: true };
             record::append_record(&mut out, self.end, position, &RecordSubject::Mark, &[]);
-            self.append_commit(&out)?;
+            self.append_records(&out)?;
+            self.sync()?;
             self.has_close_marker = true;
             // `node.about` gets the commit count without the close marker. Otherwise a lost marker
             // would be reported as a lost commit.

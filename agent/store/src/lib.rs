@@ -94,7 +94,25 @@ pub trait Disk: Send + 'static {
     /// # Errors
     /// [`StoreError`]. After the next start, either all of the writes are present or none. A disk
     /// that cannot determine what was persisted fails every later commit with the same error.
-    fn commit(&mut self, writes: &[Write]) -> Result<(), StoreError>;
+    fn commit(&mut self, writes: &[Write]) -> Result<(), StoreError> {
+        self.append(writes)?;
+        self.sync()
+    }
+
+    /// Does the first half of a commit, after which only a power failure or a failed
+    /// [`sync`](Self::sync) loses it. A full disk normally fails here.
+    ///
+    /// # Errors
+    /// As for [`commit`](Self::commit).
+    fn append(&mut self, writes: &[Write]) -> Result<(), StoreError>;
+
+    /// Makes the appended commit durable. It must be the next call after [`append`](Self::append).
+    ///
+    /// # Errors
+    /// As for [`commit`](Self::commit).
+    fn sync(&mut self) -> Result<(), StoreError> {
+        Ok(())
+    }
 
     /// Reads everything back and verifies every checksum. Writes nothing.
     ///

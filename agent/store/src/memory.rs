@@ -46,7 +46,7 @@ impl Disk for MemoryDisk {
         Ok(into_recovered_state(self.lock().contents.clone()))
     }
 
-    fn commit(&mut self, writes: &[Write]) -> Result<(), StoreError> {
+    fn append(&mut self, writes: &[Write]) -> Result<(), StoreError> {
         let parts = writes.iter().map(record::subject_and_value).collect::<Result<Vec<_>, _>>()?;
         if parts.is_empty() {
             return Ok(());

@@ -57,8 +57,16 @@ pub struct Health {
 type StoreReplySender<T> = oneshot::Sender<Result<T, StoreError>>;
 
 #[derive(Debug)]
+struct CommitJob {
+    writes: Vec<Write>,
+    /// Signalled between the append and the sync.
+    appended: Option<oneshot::Sender<()>>,
+    reply: StoreReplySender<()>,
+}
+
+#[derive(Debug)]
 enum Job {
-    Commit(Vec<Write>, StoreReplySender<()>),
+    Commit(CommitJob),
     Load(StoreReplySender<RecoveredState>),
     Check(StoreReplySender<Report>),
     Archive(String, StoreReplySender<PathBuf>),
@@ -107,6 +115,15 @@ impl Store {
     /// [`StoreError`], shared by the whole group. After the next start, either all of the group's
     /// writes are present or none.
     pub async fn commit(&self, writes: Vec<Write>) -> Result<(), StoreError> {
+        self.commit_and_signal(writes, None).await
+    }
+
+    /// Like [`commit`](Self::commit), and signals `appended` when only the sync is left.
+    pub async fn commit_and_signal(
+        &self,
+        writes: Vec<Write>,
+        appended: Option<oneshot::Sender<()>>,
+    ) -> Result<(), StoreError> {
         if writes.is_empty() {
             return Ok(());
         }
@@ -114,7 +131,7 @@ impl Store {
         for write in &writes {
             record::estimate_size(write)?;
         }
-        self.submit_job(|reply| Job::Commit(writes, reply)).await
+        self.submit_job(|reply| Job::Commit(CommitJob { writes, appended, reply })).await
     }
 
     /// Returns all committed and acknowledged state. Callers recover from this after a failed
@@ -286,9 +303,9 @@ impl<D: Disk> DiskOwner<D> {
 
     /// Runs the job loop as an async task over an in-memory disk, for simulations without threads.
     ///
-    /// `pause` returns the simulated disk latency, applied once before the job and again before the
-    /// reply. A crash in the first pause loses the job; a crash in the second leaves unacknowledged
-    /// writes on disk.
+    /// `pause` returns the simulated disk latency, applied before the job, before a commit's sync and
+    /// before the reply. A crash in the last pause leaves unacknowledged writes on disk, and an
+    /// earlier one loses the job.
     pub async fn serve(self, mut pause: impl FnMut() -> Duration + Send) {
         let mut owner = Some(self);
         while let Some(mut this) = owner.take() {
@@ -298,7 +315,14 @@ impl<D: Disk> DiskOwner<D> {
             };
             let Some(job) = next else { return };
             tokio::time::sleep(pause()).await;
-            let (remaining_owner, reply) = this.run_job(job);
+            let (remaining_owner, reply) = if let Job::Commit(first) = job {
+                let group = this.append_group(first);
+                tokio::time::sleep(pause()).await;
+                let reply = this.sync_group(group);
+                (Some(this), reply)
+            } else {
+                this.run_job(job)
+            };
             tokio::time::sleep(pause()).await;
             reply();
             owner = remaining_owner.map(Self::compact_if_needed);
@@ -309,8 +333,9 @@ impl<D: Disk> DiskOwner<D> {
     /// if the job closed the store, and the reply to send.
     fn run_job(mut self, job: Job) -> (Option<Self>, Reply) {
         let deferred = match job {
-            Job::Commit(writes, reply) => {
-                self.collect_group(writes, reply).commit(&mut self.disk, &self.health)
+            Job::Commit(first) => {
+                let group = self.append_group(first);
+                self.sync_group(group)
             }
             Job::Load(reply) => deferred_reply(reply, self.disk.load()),
             Job::Check(reply) => deferred_reply(reply, self.disk.check()),
@@ -336,20 +361,38 @@ impl<D: Disk> DiskOwner<D> {
         (Some(self), deferred)
     }
 
-    /// Groups a commit with those queued directly behind it, up to [`GROUP_BYTES_MAX`].
-    fn collect_group(&mut self, writes: Vec<Write>, reply: StoreReplySender<()>) -> CommitGroup {
+    /// Appends a commit together with those queued directly behind it, up to [`GROUP_BYTES_MAX`].
+    fn append_group(&mut self, first: CommitJob) -> CommitGroup {
         let mut group = CommitGroup::default();
-        group.add(writes, reply);
+        group.add(first);
         while group.bytes < GROUP_BYTES_MAX
             && let Ok(job) = self.queue.try_recv()
         {
-            let Job::Commit(writes, reply) = job else {
+            let Job::Commit(commit) = job else {
                 self.next = Some(job);
                 break;
             };
-            group.add(writes, reply);
+            group.add(commit);
+        }
+
+        group.append_error = self.disk.append(&group.writes).err();
+        if group.append_error.is_none() {
+            for appended in group.appended.drain(..) {
+                // The caller may have gone away.
+                let _ = appended.send(());
+            }
         }
         group
+    }
+
+    /// Syncs an appended group, and updates the health.
+    fn sync_group(&mut self, mut group: CommitGroup) -> Reply {
+        let result = match group.append_error.take() {
+            Some(error) => Err(error),
+            None => self.disk.sync(),
+        };
+        self.size_bytes.store(self.disk.size_bytes(), Ordering::Relaxed);
+        group.finish(result, &self.health)
     }
 
     /// Compacts the disk if needed, after the replies were sent.
@@ -373,20 +416,22 @@ fn deferred_reply<T: Send + 'static>(
 #[derive(Default)]
 struct CommitGroup {
     writes: Vec<Write>,
+    appended: Vec<oneshot::Sender<()>>,
     reply_senders: Vec<StoreReplySender<()>>,
     bytes: usize,
+    append_error: Option<StoreError>,
 }
 
 impl CommitGroup {
-    fn add(&mut self, writes: Vec<Write>, reply: StoreReplySender<()>) {
+    fn add(&mut self, CommitJob { writes, appended, reply }: CommitJob) {
         self.bytes +=
             writes.iter().map(|write| record::estimate_size(write).unwrap_or(0)).sum::<usize>();
         self.writes.extend(writes);
+        self.appended.extend(appended);
         self.reply_senders.push(reply);
     }
 
-    fn commit(self, disk: &mut impl Disk, health: &watch::Sender<Health>) -> Reply {
-        let result = disk.commit(&self.writes);
+    fn finish(self, result: Result<(), StoreError>, health: &watch::Sender<Health>) -> Reply {
         if let Err(error) = &result {
             tracing::debug!(%error, waiting = self.reply_senders.len(), "a commit failed");
         }

@@ -207,7 +207,8 @@ impl Host {
 
     /// Checks that every change that `effect` sends, shows or acknowledges is already on disk. The
     /// admission records attached to a message as membership proof are exempt, because other nodes
-    /// wrote and stored them.
+    /// wrote and stored them. So is the push of a setting, which a crash or a failed commit can
+    /// therefore leave on other nodes alone.
     pub fn check_effect_is_durable(&self, effect: &Effect) -> Result<(), InvariantViolation> {
         let missing = match effect {
             Effect::Acknowledge(dot) if !self.disk.contains(dot) => {
@@ -227,6 +228,7 @@ impl Host {
                     format!("{node:?} was admitted although its removal is known")
                 });
             }
+            Effect::Send { body: Body::Push(change, _), .. } if !change.path.is_reserved() => None,
             Effect::Send { body: Body::Push(change, _) | Body::Refusal(change), .. } => {
                 (!self.disk.contains(&change.dot)).then(|| format!("the change {change:?}"))
             }

@@ -5,7 +5,7 @@
 /// checks which invariant it violates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InjectedBug {
-    /// Changes are pushed before they are stored.
+    /// All changes, also system records, are pushed before they are stored.
     PushesBeforeCommit,
     /// Writes are acknowledged before they are stored.
     AcknowledgesBeforeCommit,

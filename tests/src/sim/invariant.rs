@@ -18,7 +18,7 @@ pub enum Invariant {
     RemovedStaysRemoved,
     /// No two members have the same name; the earlier claim wins.
     NamesAreUnique,
-    /// A change is neither sent to peers nor shown to readers before it is on disk.
+    /// A node neither shows its own change nor sends a system record before it is on disk.
     CommitBeforeSend,
     /// No two changes have the same dot (writer ID and sequence number), even if the writer's disk
     /// fails or is rolled back.

@@ -1,9 +1,10 @@
-//! A simulated disk. Commits survive crashes, and write failures and rollbacks can be injected.
+//! A simulated disk. Synced commits survive crashes, and write failures and rollbacks can be injected.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::{io, mem};
 
 use peerage_crdt::{ChangeHash, Dot, StoreOp};
 use peerage_store::{Damage, Disk, Failure, MemoryDisk, RecoveredState, Report, StoreError, Write};
@@ -20,6 +21,10 @@ pub(crate) struct SimulatedDisk {
     memory: Arc<Mutex<MemoryDisk>>,
     /// Whether the next commit fails.
     fail_next: Arc<AtomicBool>,
+    /// The commit that is appended but not synced, which a crash loses.
+    unsynced: Arc<Mutex<Vec<Write>>>,
+    /// Whether the next sync fails.
+    fail_next_sync: Arc<AtomicBool>,
     commits: Arc<AtomicU64>,
     /// Number of commits that only stored a second, different change under an existing dot (an
     /// equivocation). Such commits are detected with `hashes`.
@@ -36,6 +41,8 @@ impl SimulatedDisk {
         Self {
             memory: Arc::default(),
             fail_next: Arc::default(),
+            unsynced: Arc::default(),
+            fail_next_sync: Arc::default(),
             commits: Arc::default(),
             equivocation_commits: Arc::default(),
             hashes: Arc::default(),
@@ -47,6 +54,11 @@ impl SimulatedDisk {
     /// Makes the next commit fail with a disk-full error.
     pub(crate) fn fail_next_commit(&self) {
         self.fail_next.store(true, Ordering::Relaxed);
+    }
+
+    /// Makes the next sync fail, which loses its commit.
+    pub(crate) fn fail_next_sync(&self) {
+        self.fail_next_sync.store(true, Ordering::Relaxed);
     }
 
     /// Returns the total number of commits, regardless of rollbacks.
@@ -80,6 +92,7 @@ impl SimulatedDisk {
 
     /// Simulates a crash by discarding unwritten data.
     pub(crate) fn crash(&self) {
+        self.unsynced.lock().unwrap_or_else(PoisonError::into_inner).clear();
         self.unwritten.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
@@ -98,7 +111,7 @@ impl Disk for SimulatedDisk {
         self.memory_disk().load()
     }
 
-    fn commit(&mut self, writes: &[Write]) -> Result<(), StoreError> {
+    fn append(&mut self, writes: &[Write]) -> Result<(), StoreError> {
         if self.fail_next.swap(false, Ordering::Relaxed) {
             return Err(StoreError::Failed {
                 attempt: "write",
@@ -106,6 +119,16 @@ impl Disk for SimulatedDisk {
                 failure: Failure::Full,
                 cause: "no space, in this simulation".into(),
             });
+        }
+        *self.unsynced.lock().unwrap_or_else(PoisonError::into_inner) = writes.to_vec();
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<(), StoreError> {
+        let writes = mem::take(&mut *self.unsynced.lock().unwrap_or_else(PoisonError::into_inner));
+        if self.fail_next_sync.swap(false, Ordering::Relaxed) {
+            let error = io::Error::other("an I/O error, in this simulation");
+            return Err(StoreError::from_io("sync", Path::new("journal"), &error));
         }
         let number = self.commits.fetch_add(1, Ordering::Relaxed);
         if writes.iter().filter(|write| self.resolves_equivocation(write)).count()
@@ -121,10 +144,10 @@ impl Disk for SimulatedDisk {
             }
             Some(AgentSimBug::AcknowledgesBeforeCommit) => {
                 let mut owed = self.unwritten.lock().unwrap_or_else(PoisonError::into_inner);
-                let before = std::mem::replace(&mut *owed, writes.to_vec());
+                let before = mem::replace(&mut *owed, writes);
                 self.memory_disk().commit(&before)
             }
-            _ => self.memory_disk().commit(writes),
+            _ => self.memory_disk().commit(&writes),
         }
     }
 

@@ -9,6 +9,7 @@ use peerage_host::clock::Clock;
 use peerage_store::{RecoveredState, Store, StoreError, Write};
 use peerage_types::id::DataCenterId;
 use peerage_types::identity::Keypair;
+use tokio::sync::oneshot;
 use tracing::error;
 
 use super::Node;
@@ -40,9 +41,14 @@ pub(super) struct StoreDisk {
 }
 
 impl Disk for StoreDisk {
-    async fn commit(&self, commit: &Commit) -> Result<(), Arc<str>> {
+    async fn commit(
+        &self,
+        commit: &Commit,
+        appended: Option<oneshot::Sender<()>>,
+    ) -> Result<(), Arc<str>> {
         let writes = commit.ops.iter().cloned().map(Write::Replica).collect::<Vec<_>>();
-        self.store.commit(writes).await.map_err(|error| Arc::from(error.to_string()))
+        let committed = self.store.commit_and_signal(writes, appended).await;
+        committed.map_err(|error| Arc::from(error.to_string()))
     }
 
     async fn reload(&self) -> Result<Replica, Arc<str>> {

@@ -56,7 +56,7 @@ mod tests {
             self.0.load()
         }
 
-        fn commit(&mut self, writes: &[Write]) -> Result<(), StoreError> {
+        fn append(&mut self, writes: &[Write]) -> Result<(), StoreError> {
             if self.1.load(Ordering::Relaxed) {
                 let full = std::io::Error::from(std::io::ErrorKind::StorageFull);
                 return Err(StoreError::from_io("write", Path::new("/data/journal"), &full));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use peerage_base::task::spawn;
 use peerage_crdt::{Commit, Replica, SignedChange};
 use peerage_host::clock::Clock;
+use tokio::sync::oneshot;
 
 use super::handle::ReplicaHandle;
 use super::receipts::Receipts;
@@ -13,7 +14,7 @@ use super::task::{Disk, Outlet, ReplicaTask};
 struct NoDisk;
 
 impl Disk for NoDisk {
-    async fn commit(&self, _: &Commit) -> Result<(), Arc<str>> {
+    async fn commit(&self, _: &Commit, _: Option<oneshot::Sender<()>>) -> Result<(), Arc<str>> {
         Ok(())
     }
 

@@ -1,11 +1,12 @@
 //! The task that owns the replica. It feeds requests to the [`WritePipeline`] and executes its outputs: it
 //! commits first, and only then publishes, pushes, acknowledges and notifies watchers. Only settings
-//! that are already durable on their writer are forwarded and notified earlier.
+//! are earlier: this node's are pushed during the sync, and others' are forwarded and notified at once.
 //!
 //! The task waits for the disk, and briefly for more writes to group into a commit, but never for a
 //! peer: outgoing messages go into non-blocking queues.
 
 use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use peerage_crdt::pipeline::{
 use peerage_crdt::{Actor, Commit, Replica, SignedChange, WriteError, Writer};
 use peerage_host::clock::Clock;
 use peerage_types::id::NodeId;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, warn};
 
@@ -30,16 +31,24 @@ use crate::replica::receipts::Receipts;
 /// Capacity of the request queue. Callers block when it is full.
 const REQUESTS_MAX: usize = 1024;
 
+/// What the callers are told if a sync fails after its changes were pushed.
+const MAY_BE_REPLICATED: &str =
+    "other nodes may have received the change, so check it on one of them";
+
 /// Durable storage for the replica's commits.
 pub trait Disk: Send + Sync + 'static {
-    /// Stores a commit atomically.
-    fn commit(&self, commit: &Commit) -> impl Future<Output = Result<(), Arc<str>>> + Send;
+    /// Stores a commit atomically. May signal `appended` when only the sync is left.
+    fn commit(
+        &self,
+        commit: &Commit,
+        appended: Option<oneshot::Sender<()>>,
+    ) -> impl Future<Output = Result<(), Arc<str>>> + Send;
 
     /// Loads the replica from disk. The task continues from it after a failed commit.
     fn reload(&self) -> impl Future<Output = Result<Replica, Arc<str>>> + Send;
 }
 
-/// The destination for changes that are durable, here or on their writer: peers and local watchers.
+/// The destination for changes: peers and local watchers.
 pub trait Outlet: Send + 'static {
     /// Pushes changes to other nodes. With `receipt`, they confirm once they have stored them.
     /// `gc_watermark_id` names this node's GC watermark. Never blocks.
@@ -205,30 +214,51 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         }
     }
 
-    /// Stores a commit, and handles incoming requests in the meantime.
+    /// Stores a commit, and handles incoming requests in the meantime. Its settings are pushed once
+    /// the disk has taken them, so a write that a full disk refuses reaches no other node.
     async fn store_commit(
         &mut self,
         commit: &Commit,
         request_buffer: &mut Vec<Request>,
     ) -> Result<(), Arc<str>> {
         let disk = self.disk.clone();
-        let mut committing = std::pin::pin!(disk.commit(commit));
-        loop {
+        let (appended_sender, mut appended) = oneshot::channel();
+        let mut awaits_append = self.pipeline.has_early_pushes() && !self.batch.is_busy();
+        let mut is_pushed = false;
+        let mut committing = pin!(disk.commit(commit, awaits_append.then_some(appended_sender)));
+        let outcome = loop {
             let capacity = self.pipeline.remaining_capacity();
             let until_push = self.batch.due().map(|due| due.saturating_sub(self.clock.now().mono));
             tokio::select! {
                 biased;
-                outcome = &mut committing => return outcome,
+                outcome = &mut committing => break outcome,
+                signal = &mut appended, if awaits_append => {
+                    awaits_append = false;
+                    is_pushed = signal.is_ok() && self.push_early();
+                }
                 () = sleep_or_pend(until_push) => self.push_batch(),
                 count = self.requests.recv_many(request_buffer, capacity), if capacity > 0 => {
                     self.handle_requests(request_buffer);
                     self.queue_early_forwards();
                     if count == 0 {
-                        return committing.await;
+                        break committing.await;
                     }
                 }
             }
+        };
+        match outcome {
+            Err(cause) if is_pushed => Err(format!("{cause}; {MAY_BE_REPLICATED}").into()),
+            outcome => outcome,
         }
+    }
+
+    /// Queues the settings of the commit in flight. Returns whether there were any.
+    fn push_early(&mut self) -> bool {
+        let changes = self.pipeline.take_early_pushes();
+        let has_changes = !changes.is_empty();
+        self.batch.add(self.pipeline.replica().node_id(), changes, self.clock.now().mono);
+        self.push_if_due();
+        has_changes
     }
 
     /// Handles requests in arrival order.
@@ -429,7 +459,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     /// Fails all pending requests with the disk error, then continues from the replica on disk.
     async fn recover_from_failed_commit(&mut self, cause: Arc<str>) -> Result<(), Arc<str>> {
         // The failure is already reported as a notice and to each waiting caller.
-        debug!(%cause, "a commit failed; none of its changes took effect");
+        debug!(%cause, "a commit failed; none of its changes took effect here");
         let outcome = Err(cause);
         for reply in self.pipeline.failed() {
             reply(&outcome);
@@ -553,7 +583,7 @@ mod tests {
     struct SlowDisk;
 
     impl Disk for SlowDisk {
-        async fn commit(&self, _: &Commit) -> Result<(), Arc<str>> {
+        async fn commit(&self, _: &Commit, _: Option<oneshot::Sender<()>>) -> Result<(), Arc<str>> {
             sleep(Duration::from_millis(50)).await;
             Ok(())
         }

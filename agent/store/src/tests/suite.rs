@@ -535,7 +535,7 @@ impl Disk for ScriptedDisk {
         self.memory.load()
     }
 
-    fn commit(&mut self, writes: &[Write]) -> Result<(), StoreError> {
+    fn append(&mut self, writes: &[Write]) -> Result<(), StoreError> {
         let seqs = writes.iter().filter_map(|write| match write {
             Write::Replica(StoreOp::Put(change)) => Some(change.dot.seq),
             _ => None,

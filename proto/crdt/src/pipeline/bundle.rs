@@ -54,7 +54,7 @@ const SMOOTHING: u32 = 8;
 /// would not fit under one signature.
 const BYTES_MAX: usize = 64 * 1024;
 
-/// Durable changes that are waiting to be pushed. All times are monotonic.
+/// Changes that are waiting to be pushed. All times are monotonic.
 #[derive(Debug, Default)]
 pub struct PushBatcher {
     own: PushQueue,
@@ -137,6 +137,11 @@ impl PushBatcher {
     /// Records that another member pushed changes.
     pub fn note_peer_push(&mut self, member: NodeId) {
         self.active_peers.insert(member);
+    }
+
+    /// Returns whether local changes are being written fast enough to share pushes.
+    pub fn is_busy(&self) -> bool {
+        self.is_busy
     }
 
     /// Disables batching because the node is shutting down.

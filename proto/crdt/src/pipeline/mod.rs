@@ -7,8 +7,9 @@
 //! last successful one is discarded, all waiting callers get an error, and the pipeline continues
 //! from the state on disk.
 //!
-//! There are two exceptions. A setting that is already durable on another node is forwarded, and
-//! local watchers are notified of it, as soon as reads can see it ([`WritePipeline::take_early_forwards`],
+//! There are three exceptions. A setting is pushed while its commit is synced
+//! ([`WritePipeline::take_early_pushes`]). A setting from another node is forwarded, and local watchers
+//! are notified of it, as soon as reads can see it ([`WritePipeline::take_early_forwards`],
 //! [`WritePipeline::take_early_notifications`]). And views are read from
 //! [`WritePipeline::replica`], where a document that was just committed may already have been written again,
 //! so a view can show that second write one commit early.
@@ -413,7 +414,7 @@ impl<R> WritePipeline<R> {
     }
 
     /// Takes the changes that watchers can be notified of before the local commit finishes:
-    /// single-document settings changes that are already durable on another node. They come from
+    /// single-document settings changes of other nodes. They come from
     /// the commit in flight, or from the next commit if none is running.
     ///
     /// If the commit fails, the changes are notified a second time when they arrive again, and
@@ -434,8 +435,31 @@ impl<R> WritePipeline<R> {
         if must_wait { Vec::new() } else { mem::take(&mut group.outputs.notify) }
     }
 
-    /// Takes the changes that can be forwarded before the next commit: settings of other nodes, which
-    /// are already durable there. Returns none if they would overtake a change that must wait.
+    /// Returns whether [`take_early_pushes`](Self::take_early_pushes) has anything to return.
+    pub fn has_early_pushes(&self) -> bool {
+        let Some((commit, group)) = &self.committing else { return false };
+        !self.has_failed
+            && group.has_local_write
+            && group.receipt_dots.is_empty()
+            && !group.outputs.send.is_empty()
+            && commit.ops.iter().all(concerns_only_settings)
+    }
+
+    /// Takes the changes of the commit in flight that can be pushed while it is synced.
+    ///
+    /// If the sync is lost, no caller has been told of success, and anti-entropy returns the changes
+    /// to this node. Their dots are not used again, since each start and each failed commit begins a
+    /// new writer. System records wait for the sync, because this node acts on them afterwards.
+    pub fn take_early_pushes(&mut self) -> Vec<SignedChange> {
+        let has_early_pushes = self.has_early_pushes();
+        match &mut self.committing {
+            Some((_, group)) if has_early_pushes => mem::take(&mut group.outputs.send),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Takes the changes that can be forwarded before the next commit: settings of other nodes.
+    /// Returns none if they would overtake a change that must wait.
     pub fn take_early_forwards(&mut self) -> Vec<SignedChange> {
         let me = self.replica.node_id();
         let outgoing = &mut self.pending.outputs.send;
@@ -508,6 +532,15 @@ impl<R> WritePipeline<R> {
         let previous = mem::replace(&mut self.replica, replica);
         let unnotified = self.undelivered_notifications.take().unwrap_or_default();
         self.replica.resume_from(&previous, &unnotified)
+    }
+}
+
+/// Returns whether an operation leaves the system records and the GC watermark as they are.
+fn concerns_only_settings(op: &StoreOp) -> bool {
+    match op {
+        StoreOp::Put(change) => !change.path.is_reserved(),
+        StoreOp::Forget(_) | StoreOp::Seen(..) | StoreOp::Tally(_) => true,
+        StoreOp::Cut(_) | StoreOp::Floor(_) => false,
     }
 }
 

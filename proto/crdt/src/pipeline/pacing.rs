@@ -8,14 +8,14 @@
 use std::time::Duration;
 
 /// How long a commit that contains only changes from peers is delayed. The delay is safe because
-/// those changes are already durable on the nodes that wrote them.
+/// the nodes that wrote those changes store them before they acknowledge them.
 const MERGES_WAIT: Duration = Duration::from_millis(10);
 
-/// How long a commit that contains only changes from peers is delayed while this node is itself
-/// writing. Its next write will probably commit them at no extra cost.
+/// How long a commit that contains only changes from peers is delayed while the cluster is
+/// writing. The next changes will probably share it, and its sync does not delay them.
 const MERGES_WAIT_FOR_WRITE: Duration = Duration::from_millis(50);
 
-/// A node counts as writing if two commits with local writes finished within this window.
+/// The cluster counts as writing if two commits with writes or pushes finished within this window.
 const WRITING_WINDOW: Duration = Duration::from_millis(250);
 
 /// Maximum number of queued pushes for which [`MERGES_WAIT_FOR_WRITE`] applies. A peer is limited
@@ -39,13 +39,15 @@ pub struct Pacing {
     is_urgent: bool,
     /// Number of local writes in the commit in flight.
     running_writes: usize,
+    /// Whether the commit in flight has a local write or a push.
+    is_running_with_changes: bool,
     /// When the commit in flight started.
     running_since: Duration,
     /// Number of local writes that the next commit waits for.
     expected_writes: usize,
     /// When the next commit stops waiting for them.
     expected_until: Duration,
-    /// When the last two commits with local writes finished, oldest first.
+    /// When the last two commits with writes or pushes finished, oldest first.
     recent_write_commits: [Option<Duration>; 2],
 }
 
@@ -84,6 +86,7 @@ impl Pacing {
     /// Records that a commit has started.
     pub fn begin(&mut self, now: Duration) {
         self.running_writes = std::mem::take(&mut self.writes);
+        self.is_running_with_changes = self.running_writes > 0 || self.pushes > 0;
         self.running_since = now;
         (self.pushes, self.is_urgent) = (0, false);
     }
@@ -95,6 +98,8 @@ impl Pacing {
         if self.running_writes > 0 {
             self.expected_writes = self.running_writes + self.writes;
             self.expected_until = now + (duration * WRITERS_WAIT_COMMITS).min(WRITERS_WAIT_MAX);
+        }
+        if self.is_running_with_changes {
             self.recent_write_commits = [self.recent_write_commits[1], Some(now)];
         }
         duration
@@ -131,17 +136,19 @@ mod tests {
     }
 
     #[test]
-    fn remote_changes_wait_longer_while_node_writes() {
-        let mut pacing = Pacing::default();
-        let mut wait_after_write = |at: Duration| {
-            pacing.write();
-            pacing.begin(at);
-            pacing.end(at);
-            [at, at + WRITING_WINDOW].map(|since| pacing.start_time(since, true) - since)
-        };
-        assert_eq!(wait_after_write(MS), [MERGES_WAIT; 2]);
-        assert_eq!(wait_after_write(90 * MS), [MERGES_WAIT_FOR_WRITE, MERGES_WAIT]);
-        assert_eq!(wait_after_write(900 * MS), [MERGES_WAIT; 2]);
+    fn remote_changes_wait_longer_while_the_cluster_writes() {
+        for add_change in [Pacing::write, Pacing::push] {
+            let mut pacing = Pacing::default();
+            let mut wait_after_change = |at: Duration| {
+                add_change(&mut pacing);
+                pacing.begin(at);
+                pacing.end(at);
+                [at, at + WRITING_WINDOW].map(|since| pacing.start_time(since, true) - since)
+            };
+            assert_eq!(wait_after_change(MS), [MERGES_WAIT; 2]);
+            assert_eq!(wait_after_change(90 * MS), [MERGES_WAIT_FOR_WRITE, MERGES_WAIT]);
+            assert_eq!(wait_after_change(900 * MS), [MERGES_WAIT; 2]);
+        }
     }
 
     #[test]

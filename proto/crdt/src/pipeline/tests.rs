@@ -484,3 +484,32 @@ fn early_forwarding_neither_reveals_nor_overtakes_a_local_write() {
         assert!(pipeline.take_early_forwards().is_empty());
     }
 }
+
+#[test]
+fn local_setting_is_pushed_once_and_acknowledged_only_after_its_commit() {
+    let mut pipeline = new_pipeline();
+    write_documents(&mut pipeline, &[0, 1], 1, false);
+    pipeline.reply_after_commit("written");
+    assert!(pipeline.take_early_pushes().is_empty(), "the commit has not begun");
+
+    start_commit(&mut pipeline);
+    assert_eq!(pipeline.take_early_pushes().len(), 2);
+
+    let released = pipeline.committed();
+    assert!(released.push.is_empty());
+    assert_eq!((released.replies, released.news.len()), (vec!["written"], 2));
+}
+
+#[test]
+fn commit_with_a_system_record_or_a_receipt_is_pushed_only_when_durable() {
+    for (path, receipt) in [(Path::of_member(&node_key(1).node_id()), false), (nth_path(1), true)] {
+        let mut pipeline = new_pipeline::<()>();
+        let edits = vec![(nth_path(0), set_field_edit(0, 1)), (path, set_field_edit(0, 1))];
+        pipeline.write(edits, test_actor(), 1, receipt, time_at_ms(1000)).unwrap();
+        start_commit(&mut pipeline);
+
+        assert!(pipeline.take_early_pushes().is_empty());
+        let released = pipeline.committed();
+        assert_eq!(released.push.len() + released.ask.len(), 2);
+    }
+}

@@ -255,7 +255,13 @@ impl Process {
     fn drive_pipeline(&mut self, now: Now, effects: &mut Vec<Effect>) {
         while let Some(next) = self.pipeline.poll() {
             match next {
-                PipelineAction::Commit(_) => effects.push(Effect::Store),
+                PipelineAction::Commit(_) => {
+                    effects.push(Effect::Store);
+                    let early = self.pipeline.take_early_pushes();
+                    if self.bug != Some(InjectedBug::PushesBeforeCommit) {
+                        self.push_to_peers(&early, effects);
+                    }
+                }
                 PipelineAction::Release(post_commit) => {
                     self.run_post_commit(post_commit, now, effects)
                 }

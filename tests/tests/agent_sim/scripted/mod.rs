@@ -5,6 +5,7 @@
 //! not CPU or memory use.
 
 mod detection;
+mod failed_commits;
 mod harness;
 mod joins;
 mod loss;
