@@ -1,6 +1,7 @@
 //! One authenticated connection to a member, and its send side.
 //!
-//! `outbox` queues push frames. `black_hole` pauses large data while the path drops large packets.
+//! `outbox` queues push frames, and `push_copies` repeats some. `black_hole` pauses large data while
+//! the path drops large packets.
 //! `ack_state` tracks the peer's ACKs. `router` dispatches incoming data, and `limits` enforces
 //! per-peer concurrency limits. `stats` defines the mesh's events and counters.
 
@@ -8,31 +9,33 @@ pub(super) mod ack_state;
 pub(super) mod black_hole;
 pub(super) mod limits;
 pub(super) mod outbox;
+mod push_copies;
 pub(super) mod router;
 pub(super) mod stats;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use peerage_base::task::spawn;
 use peerage_cluster::mesh::{Condition, ConnectionRank, Path};
 use peerage_cluster::wire::{CloseCode, Hello, StreamKind, truncate_message};
 use peerage_types::id::NodeId;
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use self::ack_state::AckState;
 use self::black_hole::{
     BlackHoleState, FALLBACK_BYTES_MAX, SMALL_BYTES_MAX, send_small_payload, wait_acked_or_cancel,
 };
 use self::outbox::{EnqueueOutcome, OUTBOX_BYTES_MAX, Outbox, write_frames};
+use self::push_copies::{COPY_DELAY, PushCopies};
 use self::router::poll_or_spawn;
 use self::stats::{Counters, PeerStatus};
 use super::paths::relay::RelayPaths;
 use super::wire::congestion_observer::AckObserver;
 use super::wire::disconnect::DisconnectReason;
-use super::wire::frames::{OpenError, kind_byte};
+use super::wire::frames::{OpenError, kind_byte, put_frame};
 use super::wire::hello::HelloOutcome;
 use super::wire::tls::derive_connection_id;
 
@@ -65,6 +68,7 @@ pub(super) struct Peer {
     message_permits: Arc<Semaphore>,
     relay_packet_permits: Arc<Semaphore>,
     outbox: Arc<Outbox>,
+    push_copies: Mutex<PushCopies>,
     /// The code and message with which this node closed the connection, if it did.
     closed_with: OnceLock<(CloseCode, String)>,
 }
@@ -97,6 +101,7 @@ impl Peer {
             message_permits: Arc::new(Semaphore::new(MESSAGES_OUT_MAX)),
             relay_packet_permits: Arc::new(Semaphore::new(PACKETS_OUT_MAX)),
             outbox: Arc::default(),
+            push_copies: Mutex::default(),
             closed_with: OnceLock::new(),
         }
     }
@@ -245,12 +250,12 @@ impl Peer {
     /// Queues a frame for the push stream. Returns `false` if it was dropped. During an MTU black
     /// hole, only small frames are queued, up to a low limit. A full outbox also closes the
     /// connection.
-    pub(super) fn push_frame(&self, frame: Bytes) -> bool {
+    pub(super) fn push_frame(self: &Arc<Self>, frame: Bytes) -> bool {
         if self.black_hole.is_large_data_paused() && !self.outbox.can_queue_small(&frame) {
             self.counters.frames_dropped.add(1);
             return false;
         }
-        match self.outbox.enqueue_frame(frame) {
+        match self.outbox.enqueue_frame(frame.clone()) {
             EnqueueOutcome::Queued => self.outbox.wake_writer(),
             EnqueueOutcome::First => {
                 spawn(write_frames(
@@ -269,7 +274,25 @@ impl Peer {
             }
         }
         self.counters.frames_out.add(1);
+        self.copy_frame_if_distant(frame);
         true
+    }
+
+    fn copy_frame_if_distant(self: &Arc<Self>, frame: Bytes) {
+        let min_rtt = self.connection.stats().path.min_rtt;
+        let mut copies = self.push_copies.lock().unwrap_or_else(PoisonError::into_inner);
+        if !copies.should_copy(frame.len(), min_rtt, self.connected_at.elapsed()) {
+            return;
+        }
+        let peer = self.clone();
+        spawn(async move {
+            sleep(COPY_DELAY).await;
+            if !peer.black_hole.is_large_data_paused() {
+                let mut framed = BytesMut::new();
+                put_frame(&mut framed, &frame);
+                peer.send_message(StreamKind::Push, framed.freeze());
+            }
+        });
     }
 
     /// Opens a session and sends its kind byte, which makes the stream visible to the peer.

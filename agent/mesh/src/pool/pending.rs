@@ -43,7 +43,7 @@ pub(crate) struct PendingDial {
 
 impl Outgoing {
     /// Returns `false` if a push frame was dropped. A dropped datagram or message is only counted.
-    pub(crate) fn send_to(self, peer: &Peer) -> bool {
+    pub(crate) fn send_to(self, peer: &Arc<Peer>) -> bool {
         match self {
             Self::Datagram(bytes) => peer.send_datagram(bytes),
             Self::Message(kind, bytes) => peer.send_message(kind, bytes),

@@ -31,6 +31,28 @@ fn no_false_positive_at_25_percent_loss() {
     simulate(|cluster| assert_no_false_positive_under_loss(cluster, 25));
 }
 
+/// At this loss, ten of the writes would wait for a retransmission, and one loses both its packets.
+#[test]
+fn lost_push_to_a_distant_node_does_not_wait_for_its_retransmission() {
+    const ONE_WAY: Duration = Duration::from_millis(200);
+    simulate(|cluster| {
+        cluster.add_host();
+        cluster.add_host();
+        cluster.set_latency(0, 1, ONE_WAY);
+        cluster.form(2);
+
+        let mut late = 0;
+        with_loss(cluster, 10, |cluster| {
+            for round in 0..100 {
+                let took = cluster.replicate(0, &[1], "a/b", &json!({"x": round}), TIMEOUT);
+                late += usize::from(took > 2 * ONE_WAY);
+            }
+        });
+
+        assert!(late <= 4, "{late} of 100 writes were late");
+    });
+}
+
 /// Packet loss that is independent of size must not be mistaken for an MTU black hole.
 #[test]
 fn packet_loss_is_not_reported_as_black_hole() {
