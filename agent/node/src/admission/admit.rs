@@ -170,16 +170,16 @@ impl<S: AdmissionTransport> Admitter<S> {
             self.check_invite_has_uses_left(&validated.terms, joiner).await?;
         }
         self.check_replaced_member_is_gone(&validated).await?;
-        let observed_addresses = self.check_joiner_reachable(attempt).await?;
 
         // An admission that queries the other members is not batched.
         let skips_batching = validated.terms.needs_usage_query(self.me);
         let batch_ticket = (!skips_batching).then(|| self.pending.batch.add_joiner());
         widen_window_for_snapshot(connection);
-        let gc_rounds_at_snapshot = self.send_welcome_and_snapshot(send).await?;
-        if read_joiner_frame(recv).await? != JoinerFrame::Ready {
-            return Err(AdmissionError::Joiner("sent an unexpected message").into());
-        }
+        // Neither is cancelled, because a refusal cannot follow half of a frame.
+        let (reached, prepared) =
+            tokio::join!(self.check_joiner_reachable(attempt), self.prepare_joiner(send, recv));
+        let observed_addresses = reached?;
+        let gc_rounds_at_snapshot = prepared?;
 
         if let Some(batch_ticket) = batch_ticket {
             batch_ticket.wait_for_batch(join_batch_delay(self.roster().count())).await;
@@ -202,10 +202,12 @@ impl<S: AdmissionTransport> Admitter<S> {
         Ok(validated)
     }
 
-    /// Sends the whole replica. Returns the number of GC rounds that it reflects.
-    async fn send_welcome_and_snapshot(
+    /// Sends the whole replica, and waits until the joiner is ready. Returns the number of GC rounds
+    /// that the replica reflects.
+    async fn prepare_joiner(
         &self,
         send: &mut SendStream,
+        recv: &mut RecvStream,
     ) -> Result<u64, AdmissionError> {
         let member = self.roster().name_of(&self.me);
         write_member_frame(send, &MemberFrame::Welcome { member }).await?;
@@ -218,6 +220,10 @@ impl<S: AdmissionTransport> Admitter<S> {
             write_member_frame(send, &MemberFrame::Floor(part)).await?;
         }
         write_member_frame(send, &MemberFrame::Done(ProvenVector { vector, tallies })).await?;
+
+        if read_joiner_frame(recv).await? != JoinerFrame::Ready {
+            return Err(AdmissionError::Joiner("sent an unexpected message"));
+        }
         Ok(gc_rounds)
     }
 

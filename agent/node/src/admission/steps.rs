@@ -30,7 +30,7 @@ impl JoinProgress {
     /// The first step of a join: a seed member has responded. Recording it clears the steps from
     /// earlier seeds.
     pub const REACHED: &'static str = "reached";
-    /// The seed has accepted the request and dialled this node back.
+    /// The seed has accepted the request. It can still refuse a node that it cannot reach.
     pub const WELCOME: &'static str = "welcome";
     /// The settings have been received.
     pub const SETTINGS: &'static str = "settings";

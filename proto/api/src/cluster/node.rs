@@ -68,7 +68,7 @@ pub struct Status {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JoinStep {
     /// The step: `reached` (a member named in the token responded), `welcome` (that member accepts
-    /// this node and can reach it), `settings` (the settings were received), `admitted`, or a value
+    /// this node's request), `settings` (the settings were received), `admitted`, or a value
     /// from a newer version.
     pub step: String,
     /// Depending on the step: the address or name of the contacted member, or the number of changes

@@ -11,9 +11,9 @@ const ROUND_TRIP: Duration = Duration::from_millis(400);
 /// Size of each of three settings. Together they are five times QUIC's initial congestion window.
 const SETTING_BYTES: usize = 20_000;
 
-/// The handshake, the request, the dial-back and the admission.
+/// The handshake, the request and the admission. The dial-back runs beside them.
 #[test]
-fn join_takes_four_round_trips_with_settings_beyond_the_initial_window() {
+fn join_takes_three_round_trips_with_settings_beyond_the_initial_window() {
     simulate(|cluster| {
         cluster.form(1);
         let document = json!({ "x": "y".repeat(SETTING_BYTES) });
@@ -28,7 +28,7 @@ fn join_takes_four_round_trips_with_settings_beyond_the_initial_window() {
         cluster.join(joiner, 0);
 
         let round_trips = (cluster.now() - started).div_duration_f64(ROUND_TRIP);
-        assert!((4.0..5.0).contains(&round_trips), "{round_trips}");
+        assert!((3.0..4.0).contains(&round_trips), "{round_trips}");
         assert_eq!(cluster.fields(joiner, "a/3"), document);
     });
 }

@@ -105,7 +105,7 @@ texts! {
             "您選擇的位址已儲存在本節點。";
         going_on: "Joining", "加入中";
         reached: "Reached a seed", "已連上種子節點";
-        welcome: "Admitted by", "同意加入：";
+        welcome: "Request accepted by", "已接受請求：";
         settings: "Received the settings", "已接收設定";
         admitted: "Admitted", "已加入";
         checking: "Checking the connection to the cluster…", "正在檢查與叢集的連線…";
