@@ -40,9 +40,14 @@ fn spaces(record: &Record) -> Vec<(u64, u64)> {
     Vec::from_iter(disks.chain(shared).chain([record.local_storage]))
 }
 
-/// Returns whether the load or the memory in a node's metadata has changed beyond the deadbands.
-pub fn has_usage_changed(before: &NodeMeta, now: &NodeMeta) -> bool {
-    have_figures_changed(&usage_figures(before), &usage_figures(now))
+/// Returns whether the load in a node's metadata has changed beyond its deadband.
+pub fn has_load_changed(before: &NodeMeta, now: &NodeMeta) -> bool {
+    has_figure_changed(&usage_figures(before), &usage_figures(now), Figure::Load)
+}
+
+/// Returns the same for the memory in use.
+pub fn has_memory_changed(before: &NodeMeta, now: &NodeMeta) -> bool {
+    has_figure_changed(&usage_figures(before), &usage_figures(now), Figure::MemoryUsed)
 }
 
 fn usage_figures(meta: &NodeMeta) -> Figures {
@@ -55,10 +60,14 @@ fn usage_figures(meta: &NodeMeta) -> Figures {
 }
 
 fn have_figures_changed(before: &Figures, now: &Figures) -> bool {
-    Figure::ALL.iter().any(|&figure| match (before[figure], now[figure]) {
+    Figure::ALL.iter().any(|&figure| has_figure_changed(before, now, figure))
+}
+
+fn has_figure_changed(before: &Figures, now: &Figures, figure: Figure) -> bool {
+    match (before[figure], now[figure]) {
         (Some(old), Some(new)) => (old - new).abs() > deadband(now, figure),
         (old, new) => old.is_some() != new.is_some(),
-    })
+    }
 }
 
 fn deadband(now: &Figures, figure: Figure) -> f64 {

@@ -19,7 +19,7 @@ use peerage_base::task::spawn;
 use peerage_monitor_proto::node_meta::{
     InvalidMessage, MetaExchangeOutcome, NodeMeta, NodeMetaTable, RETENTION,
 };
-use peerage_monitor_proto::resources::deadband::has_usage_changed;
+use peerage_monitor_proto::resources::deadband::{has_load_changed, has_memory_changed};
 use peerage_swim::overlay::ActiveView;
 use peerage_types::codec::DecodeError;
 use peerage_types::id::{DataCenterId, NodeId};
@@ -42,10 +42,13 @@ const FAST_ROUNDS: u32 = 5;
 /// Interval between exchanges without urgent updates.
 const QUIET_PAUSE: Duration = Duration::from_secs(30);
 
-/// Minimum interval between a node's load or memory updates. It is multiplied by the number of
+/// Minimum interval between a node's memory updates. It is multiplied by the number of
 /// nodes that gossip with each other, so each node receives about one update per this interval,
 /// regardless of cluster size.
-const SAMPLE_PER_MEMBER: Duration = Duration::from_secs(2);
+const MEMORY_PER_MEMBER: Duration = Duration::from_secs(2);
+
+/// The same for the load, which changes all the time on a busy host, and decides no placement.
+const LOAD_PER_MEMBER: Duration = Duration::from_secs(10);
 
 /// Minimum interval between a node's urgent updates, multiplied by the number of nodes it gossips
 /// with. It applies only in clusters too large for a full mesh. The limit is needed because every
@@ -404,8 +407,11 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
         let renewal =
             if self.active_view.borrow().is_partial { RENEWAL } else { FULL_MESH_RENEWAL };
         let mut interval = renewal.mul_f64(self.renewal_share);
-        if has_usage_changed(&self.last_signed, &self.own.borrow()) {
-            interval = interval.min(SAMPLE_PER_MEMBER * self.table.entries() as u32);
+        let members = self.table.entries() as u32;
+        if has_memory_changed(&self.last_signed, &self.own.borrow()) {
+            interval = interval.min(MEMORY_PER_MEMBER * members);
+        } else if has_load_changed(&self.last_signed, &self.own.borrow()) {
+            interval = interval.min(LOAD_PER_MEMBER * members);
         }
         if self.signed_at.elapsed() >= interval {
             self.table.renew();

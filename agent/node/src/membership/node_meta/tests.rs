@@ -278,6 +278,25 @@ async fn idle_cluster_sends_few_messages() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn changing_load_adds_little_traffic() {
+    let (net, nodes) = start_cluster(32);
+    let mut bytes = Vec::new();
+    // The first period settles the start, the second is idle, and the third is busy.
+    for swing in [0.0, 0.0, 5.0] {
+        let before = net.bytes.load(Ordering::Relaxed);
+        for sample in 0..56 {
+            let load = 1.0 + swing * f64::from(sample);
+            for node in &nodes {
+                node.node_meta.update(|own| own.load1 = Some(load));
+            }
+            tokio::time::sleep(host::SAMPLE_EVERY).await;
+        }
+        bytes.push(net.bytes.load(Ordering::Relaxed) - before);
+    }
+    assert!(bytes[2] < bytes[1] * 3 / 2, "{bytes:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn load_spreads_slowly_but_rename_spreads_at_once() {
     let (_net, nodes) = start_cluster(5);
     nodes[0].node_meta.update(|own| own.load1 = Some(1.0));
