@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use peerage_engines::RunState;
 use peerage_guest::vm::{ByteSize, VmError, VmErrorKind, VmEvent, VmId};
 use peerage_vm::Result;
-use peerage_vm::migration::{Convergence, Sample};
+use peerage_vm::migration::{Convergence, DOWNTIME_DEFAULT, Sample};
 use tracing::{Span, warn};
 
 use crate::channel::Channel;
@@ -39,10 +39,10 @@ pub(super) fn run_monitored<T>(
     perform: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
     // Without the monitor, the migration could be neither cancelled nor made to converge. So it
-    // must be connected before the migration begins. `Libvirt` connects at its first call, which is
-    // the only purpose of `run_state` here.
+    // must be connected before the migration begins, which `Libvirt` does at its first call.
     let hypervisor = Libvirt::new()?;
-    hypervisor.run_state(id)?;
+    let first_downtime = Convergence::default().downtime();
+    hypervisor.migration().set_max_downtime(id, first_downtime.as_millis() as u64)?;
 
     // Nothing is sent on this channel. Dropping the sender stops the monitor.
     let (stop_sender, stop_receiver) = sync_channel(0);
@@ -139,12 +139,12 @@ fn read_statistics(hypervisor: &dyn Hypervisor, id: &VmId) -> Option<JobStatisti
     })
 }
 
-/// Lets QEMU pause the guest for up to `limit`, and reports the limit if libvirt accepts it.
+/// Lets QEMU pause the guest for up to `limit`, and reports a limit above QEMU's default.
 fn set_max_downtime(hypervisor: &dyn Hypervisor, channel: &Channel, id: &VmId, limit: Duration) {
     let downtime = limit.as_millis() as u64;
     if let Err(error) = hypervisor.migration().set_max_downtime(id, downtime) {
         warn!(vm = %id, %error, "cannot raise the downtime limit");
-    } else {
+    } else if limit > DOWNTIME_DEFAULT {
         channel.report(format_args!(
             "the guest is busy, so it may now be paused for up to {downtime} ms"
         ));

@@ -1,5 +1,8 @@
 //! Decides whether a pre-copy migration can still finish.
 //!
+//! QEMU pauses the guest as soon as the rest of its memory can be sent within the allowed downtime, so
+//! even an idle guest is paused for that long. The first passes therefore allow less than QEMU does.
+//!
 //! QEMU's auto-converge throttles a guest that writes to its memory faster than that is sent. If
 //! the strongest throttle is not enough, the allowed downtime is doubled, as Proxmox VE does, but
 //! only up to a limit. Nothing throttles the writes to a disk that is copied, so its backlog must
@@ -9,8 +12,14 @@
 
 use std::time::Duration;
 
-/// QEMU's default for the longest pause, and the most that it is raised to.
-const DOWNTIME_FIRST: Duration = Duration::from_millis(300);
+/// The longest pause during the first passes over the memory, and their number.
+const DOWNTIME_FIRST: Duration = Duration::from_millis(30);
+const FIRST_PASSES: u64 = 3;
+
+/// QEMU's default for the longest pause.
+pub const DOWNTIME_DEFAULT: Duration = Duration::from_millis(300);
+
+/// The most that the longest pause is raised to.
 const DOWNTIME_MAX: Duration = Duration::from_millis(2400);
 
 /// QEMU's strongest throttle, in percent.
@@ -103,6 +112,9 @@ impl Convergence {
             self.track_disk_backlog(sample.disk_backlog, now)?;
         }
 
+        if sample.passes > FIRST_PASSES || sample.throttle > 0 {
+            self.downtime = self.downtime.max(DOWNTIME_DEFAULT);
+        }
         self.count_pass(sample);
         if self.passes_at_downtime >= PASSES_MAX || self.throttled_passes >= THROTTLED_PASSES_MAX {
             if self.downtime >= DOWNTIME_MAX {

@@ -10,6 +10,6 @@ pub use arrival::{
     Arrival, ArrivalHost, Capacity, Offer, SnapshotOffer, localize_snapshot, plan_arrival,
     plan_takeover,
 };
-pub use convergence::{Convergence, ConvergenceError, Sample};
+pub use convergence::{Convergence, ConvergenceError, DOWNTIME_DEFAULT, Sample};
 pub use cookie::{downtime_ms, sanitize_cookie};
 pub use handover::{Action, Participant, advance};

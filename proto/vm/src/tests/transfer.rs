@@ -72,7 +72,7 @@ fn downtime_rises_only_after_throttling_has_failed() {
         |second: u64| Sample { disk_backlog: 0, passes: second, throttle: (second * 10).min(99) };
     assert_eq!(
         observe(busy),
-        (Some((22, ConvergenceError::TooBusy(99))), vec![300, 600, 1200, 2400])
+        (Some((22, ConvergenceError::TooBusy(99))), vec![30, 300, 600, 1200, 2400])
     );
     let unthrottled = |second| Sample { throttle: 0, ..busy(second) };
     assert_eq!(observe(unthrottled).0, Some((400, ConvergenceError::TooBusy(0))));
@@ -80,7 +80,17 @@ fn downtime_rises_only_after_throttling_has_failed() {
 
 #[test]
 fn long_first_pass_is_not_given_up() {
-    assert_eq!(observe(|_| Sample { disk_backlog: 1, passes: 1, throttle: 0 }), (None, vec![300]));
+    assert_eq!(observe(|_| Sample { disk_backlog: 1, passes: 1, throttle: 0 }), (None, vec![30]));
+}
+
+#[test]
+fn short_downtime_is_given_up_before_it_throttles_or_prolongs_a_migration() {
+    for (passes, throttle, expected_ms) in [(3, 0, 30), (4, 0, 300), (2, 20, 300)] {
+        let mut convergence = Convergence::default();
+        let sample = Sample { disk_backlog: 0, passes, throttle };
+        convergence.on_sample(sample, Duration::ZERO).unwrap();
+        assert_eq!(convergence.downtime().as_millis(), expected_ms, "{sample:?}");
+    }
 }
 
 #[test]
