@@ -2,7 +2,8 @@
 //!
 //! The target node authorizes the call itself and knows which member forwarded it. A call is
 //! forwarded at most once. The caller waits at most two seconds for a node that does not accept the
-//! call, and at most four for one that accepts it and then stops responding.
+//! call, and at most four for one that accepts it and then stops responding. It does not wait for a
+//! node that is known to be down.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -197,6 +198,11 @@ impl Agent {
                      forwarded again";
                 refused_error(message).hint(format!("run the command directly on {name}"))
             })?;
+        if self.is_known_to_be_down(id) {
+            // If the node has just returned, the next call then finds it online.
+            mesh.connect_in_background(*id);
+            return Err(self.unreachable_error(id, name));
+        }
         let head = CallHead { asker };
         match timeout(ACCEPT_TIMEOUT, open_call_stream(mesh, *id, &head)).await {
             Ok(Ok(stream)) => Ok(OutgoingCall { stream, node }),
@@ -206,6 +212,11 @@ impl Agent {
             }
             Ok(Err(CallOpenError::Failed)) | Err(_) => Err(self.unreachable_error(id, name)),
         }
+    }
+
+    fn is_known_to_be_down(&self, id: &NodeId) -> bool {
+        let status = self.node.membership().and_then(|membership| membership.members.status(id));
+        status.is_some_and(|status| members::state_to_api(status.state) == MemberState::Down)
     }
 
     /// Like [`call`](Self::call), but takes a node ID.

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use peerage_api::ErrorCode;
+use peerage_api::monitor::alerts::ListAlerts;
 use peerage_swim::liveness::State;
 
 use super::harness::simulate;
@@ -40,6 +42,24 @@ fn graceful_stop_is_seen_by_all_before_failure_detection() {
         assert_eq!(reporters, cluster.others(2));
         for stop in stops {
             assert_eq!(stop.event.message, "the agent on h2 was stopped");
+        }
+    });
+}
+
+#[test]
+fn call_does_not_wait_for_a_node_that_is_down() {
+    simulate(|cluster| {
+        cluster.form(3);
+        cluster.kill(2);
+        cluster.wait_for_state(2, State::Down, DETECTION_LATENCY_MAX);
+
+        // The calls meet the old connection, dials in progress, and the pauses between those.
+        for _ in 0..20 {
+            let started = cluster.now();
+            let error = cluster.call(0, ListAlerts { node: "h2".into() }).unwrap_err();
+            assert!(cluster.now() - started < Duration::from_millis(50), "{error:?}");
+            assert_eq!(error.code, ErrorCode::NodeUnreachable);
+            cluster.run_for(Duration::from_millis(500));
         }
     });
 }

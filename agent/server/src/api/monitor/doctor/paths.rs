@@ -40,6 +40,10 @@ const RESOLVED_ADDRESSES_MAX: usize = 4;
 
 const ATTEMPTS: usize = 3;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(600);
+
+/// The same for a member that is down, to which the longest round trip of the others is added.
+const DOWN_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(30);
+
 const DNS_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Agent {
@@ -47,6 +51,8 @@ impl Agent {
         let visibility = self.visibility_filter(caller);
         let own = self.node.name();
         let mut members = list_members(&self.node);
+        let longest_rtt_ms = members.iter().filter_map(|member| member.rtt_ms).fold(0.0, f64::max);
+        let down_timeout = DOWN_ATTEMPT_TIMEOUT + Duration::from_secs_f64(longest_rtt_ms / 1000.0);
         members.retain(|member| {
             visibility.is_visible(member) && only.is_none_or(|id| id.to_string() == member.id)
         });
@@ -57,7 +63,11 @@ impl Agent {
         members.sort_by_key(|member| member.state == MemberState::Alive);
         members.truncate(MEMBERS_MAX);
 
-        let checks = members.iter().map(|member| self.check_path(caller, &own, member));
+        let checks = members.iter().map(|member| {
+            let is_down = member.state == MemberState::Down;
+            let wait = if is_down { down_timeout } else { ATTEMPT_TIMEOUT };
+            self.check_path(caller, &own, member, wait)
+        });
         let mut findings = join_all(checks).await.concat();
         if findings.is_empty() && !members.is_empty() {
             let names = if let [member] = &members[..] {
@@ -73,9 +83,16 @@ impl Agent {
         findings
     }
 
-    async fn check_path(&self, caller: &Caller, own: &str, member: &Member) -> Vec<Finding> {
+    /// `wait` is the timeout of each probe.
+    async fn check_path(
+        &self,
+        caller: &Caller,
+        own: &str,
+        member: &Member,
+        wait: Duration,
+    ) -> Vec<Finding> {
         let (drops_large_packets, findings) =
-            tokio::join!(self.drops_large_packets(caller, member), check_member(own, member));
+            tokio::join!(self.drops_large_packets(caller, member), check_member(own, member, wait));
         if !drops_large_packets {
             return findings;
         }
@@ -110,7 +127,7 @@ fn is_directly_reached(member: &Member) -> bool {
 
 /// Returns the problems of a member's addresses. They are warnings if another address works, or if
 /// the member is offline, which is a failure of its own.
-async fn check_member(own: &str, member: &Member) -> Vec<Finding> {
+async fn check_member(own: &str, member: &Member, wait: Duration) -> Vec<Finding> {
     if member.addresses.is_empty() {
         return vec![Finding::warning(
             "network",
@@ -118,9 +135,10 @@ async fn check_member(own: &str, member: &Member) -> Vec<Finding> {
             "run `peerage links set` on it",
         )];
     }
-    let results =
-        join_all(member.addresses.iter().map(|address| check_address(own, &member.name, address)))
-            .await;
+    let results = join_all(
+        member.addresses.iter().map(|address| check_address(own, &member.name, address, wait)),
+    )
+    .await;
     // A warning is about the MTU of an address that does answer.
     let any_works = results
         .iter()
@@ -133,7 +151,7 @@ async fn check_member(own: &str, member: &Member) -> Vec<Finding> {
     results.into_iter().flatten().map(|finding| Finding { level, ..finding }).collect()
 }
 
-async fn check_address(own: &str, name: &str, address: &str) -> Option<Finding> {
+async fn check_address(own: &str, name: &str, address: &str, wait: Duration) -> Option<Finding> {
     let resolved = match timeout(DNS_TIMEOUT, lookup_host(address)).await {
         Ok(Ok(addresses)) => Vec::from_iter(addresses),
         _ => Vec::new(),
@@ -146,7 +164,8 @@ async fn check_address(own: &str, name: &str, address: &str) -> Option<Finding> 
         ));
     };
     let results =
-        join_all(resolved.iter().take(RESOLVED_ADDRESSES_MAX).map(|address| probe(*address))).await;
+        join_all(resolved.iter().take(RESOLVED_ADDRESSES_MAX).map(|address| probe(*address, wait)))
+            .await;
     // The first probe that got an answer counts, or else the last error.
     let error = match results.into_iter().reduce(Result::or)? {
         Ok(dropped_mtu) => {
@@ -187,7 +206,7 @@ async fn check_address(own: &str, name: &str, address: &str) -> Option<Finding> 
 }
 
 /// Returns the route's MTU if the port answers, but not to packets of that size.
-async fn probe(address: SocketAddr) -> io::Result<Option<usize>> {
+async fn probe(address: SocketAddr, wait: Duration) -> io::Result<Option<usize>> {
     let any: SocketAddr = if address.is_ipv4() {
         (Ipv4Addr::UNSPECIFIED, 0).into()
     } else {
@@ -195,7 +214,7 @@ async fn probe(address: SocketAddr) -> io::Result<Option<usize>> {
     };
     let socket = UdpSocket::bind(any).await?;
     socket.connect(address).await?;
-    exchange(&socket, FULL_BYTES).await?;
+    exchange(&socket, FULL_BYTES, wait).await?;
     let (mtu, header_bytes) = match address {
         SocketAddr::V4(_) => (ip_mtu(&socket), IPV4_HEADER_BYTES),
         SocketAddr::V6(_) => (ipv6_mtu(&socket), IPV6_HEADER_BYTES),
@@ -205,19 +224,19 @@ async fn probe(address: SocketAddr) -> io::Result<Option<usize>> {
         return Ok(None);
     }
     // A router that reports its smaller MTU causes another error, and drops nothing silently.
-    let large = exchange(&socket, mtu - header_bytes).await;
+    let large = exchange(&socket, mtu - header_bytes, wait).await;
     let is_dropped = large.is_err_and(|error| error.kind() == io::ErrorKind::TimedOut);
-    Ok((is_dropped && exchange(&socket, FULL_BYTES).await.is_ok()).then_some(mtu))
+    Ok((is_dropped && exchange(&socket, FULL_BYTES, wait).await.is_ok()).then_some(mtu))
 }
 
 /// Sends a probe of this size until any answer arrives, at most [`ATTEMPTS`] times.
-async fn exchange(socket: &UdpSocket, bytes: usize) -> io::Result<()> {
+async fn exchange(socket: &UdpSocket, bytes: usize, wait: Duration) -> io::Result<()> {
     // A long header with the version, and two connection IDs of eight bytes.
     let mut packet = [&[0xc0, 0x1a, 0x2a, 0x3a, 0x4a, 8][..], &[1; 8], &[8], &[2; 8]].concat();
     packet.resize(bytes, 0);
     for _ in 0..ATTEMPTS {
         socket.send(&packet).await?;
-        if let Ok(received) = timeout(ATTEMPT_TIMEOUT, socket.recv(&mut [0; 128])).await {
+        if let Ok(received) = timeout(wait, socket.recv(&mut [0; 128])).await {
             return received.map(drop);
         }
         if let Some(error) = socket.take_error()? {
