@@ -10,13 +10,11 @@ use peerage_inventory::Kind;
 use peerage_vm::backup::{BackupFile, Catalog, CatalogEntry, Manifest, SavedGuest, data_files};
 use peerage_vm::format::NEWEST_FORMAT;
 use peerage_vm::{Result, fail};
-use rustix::fs::OFlags;
 use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::repository::{CHECKSUMS, MANIFEST, Repository, VERDICT, Verdict};
 use crate::error::{AtPath as _, optional};
-use crate::storage::files;
 
 impl Repository {
     /// Reads the manifests, and checks that their files exist with the right lengths.
@@ -38,7 +36,9 @@ impl Repository {
     /// Combines a backup's last verdict with a check that its files are still there.
     fn catalog_entry(&self, name: &BackupName, manifest: Manifest) -> CatalogEntry {
         let mut entry = CatalogEntry::default();
-        if let Ok(verdict) = files::read_json::<Verdict>(&self.file(name, VERDICT)) {
+        if let Ok(bytes) = self.read(name, VERDICT)
+            && let Ok(verdict) = serde_json::from_slice::<Verdict>(&bytes)
+        {
             entry.verified_ms = Some(verdict.time_ms);
             // The message comes from the storage, which is not trusted, so its length is limited.
             entry.damage = verdict.damage.map(|message| format!("{:.400}", message));
@@ -91,14 +91,14 @@ impl Repository {
     /// Checks that a backup's base exists, and that its own files have the right lengths.
     pub(super) fn check_presence(&self, name: &BackupName, manifest: &Manifest) -> Result<()> {
         if let Some(base) = &manifest.origin.parent
-            && files::exists(&self.file(base, MANIFEST)) == Ok(false)
+            && matches!(optional(self.open(&self.file(base, MANIFEST))), Ok(None))
         {
             fail!(Failed, "the backup is based on {link}, which is missing", link = base);
         }
 
         for (file_name, BackupFile { bytes, .. }) in &manifest.files {
             let file = self.file(name, file_name);
-            let length = files::open(&file, OFlags::RDONLY)?.metadata().at(file.path())?.len();
+            let length = self.open(&file)?.metadata().at(file.path())?.len();
             if length != *bytes {
                 fail!(
                     Failed,

@@ -27,7 +27,7 @@ use crate::error::AtPath as _;
 use crate::image_tool::ImageTool;
 use crate::records::state_files::FILE_BYTES_MAX;
 use crate::state::durable;
-use crate::storage::files::IfMissing;
+use crate::storage::files::{IfMissing, OpenStorage};
 use crate::storage::{files, locations};
 use crate::worker::Worker;
 
@@ -51,6 +51,8 @@ pub(super) struct Repository {
     pub(super) vm: VmId,
     /// For a restic storage, the mirror that `vm_dir` is in.
     pub(super) mirror: Option<Arc<Mirror>>,
+    /// The storage of `vm_dir`, while many repositories without a mirror are listed.
+    pub(super) listed_storage: Option<Arc<OpenStorage>>,
     /// The VM's lock file on the storage, which stays locked for as long as it is kept here.
     lock: Option<File>,
     /// For a mirror, the lock of the worker that writes or uploads a staged backup.
@@ -96,6 +98,7 @@ impl Repository {
             storage: storage.to_owned(),
             mirror,
             vm: vm.clone(),
+            listed_storage: None,
             lock: None,
             staging_lock: None,
             channel: worker.channel.clone(),
@@ -203,7 +206,10 @@ impl Repository {
         if let Some(mirror) = &self.mirror {
             return mirror.names(&self.vm, &|| self.note_progress_and_check_cancelled());
         }
-        let entries = files::list(&self.vm_dir.dir, &self.vm_dir.file)?;
+        let entries = match &self.listed_storage {
+            Some(storage) => storage.list(&self.vm_dir)?,
+            None => files::list(&self.vm_dir.dir, &self.vm_dir.file)?,
+        };
         Ok(entries.iter().filter_map(|entry| entry.parse().ok()).collect())
     }
 
@@ -211,11 +217,16 @@ impl Repository {
     pub(super) fn read(&self, backup: &BackupName, name: &str) -> Result<Vec<u8>> {
         let file = self.file(backup, name);
         let mut bytes = Vec::new();
-        files::open(&file, OFlags::RDONLY)?
-            .take(FILE_BYTES_MAX)
-            .read_to_end(&mut bytes)
-            .at(file.path())?;
+        self.open(&file)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes).at(file.path())?;
         Ok(bytes)
+    }
+
+    /// Opens a result of [`file`](Self::file) for reading.
+    pub(super) fn open(&self, file: &FileRef) -> Result<File> {
+        match &self.listed_storage {
+            Some(storage) => storage.open(file),
+            None => files::open(file, OFlags::RDONLY),
+        }
     }
 
     /// Writes and syncs a file that is not a disk. Returns its length and its checksum.

@@ -17,7 +17,7 @@ use super::destination::receive;
 use super::offsite::Mirror;
 use super::repository::{Repository, root_dir, unreadable_manifest};
 use super::storage_thread::StorageThread;
-use crate::storage::files;
+use crate::storage::files::OpenStorage;
 use crate::worker::{RunMode, Worker};
 
 /// Once a list has this many backups, or has taken this long, the remaining VMs are left out.
@@ -75,13 +75,15 @@ fn list(worker: &Worker, storage: &str, vm: Option<&str>) -> Result<BackupReport
     let uuid = vm.and_then(|vm| vm.to_ascii_lowercase().parse::<VmId>().ok());
     let name_filter = vm.filter(|_| uuid.is_none());
     let mirror = Mirror::find(worker, storage, uuid.as_ref())?.map(Arc::new);
+    let mut listed_storage = None;
     let ids = match (uuid, &mirror) {
         (Some(id), _) => vec![id],
         (None, Some(mirror)) => mirror.guests(name_filter)?,
         // Each directory is named after a UUID. To find a name, all of them have to be read.
         (None, None) => {
             let root = root_dir(worker, storage)?;
-            let entries = files::list(&root.dir, &root.file)?;
+            let opened = listed_storage.insert(Arc::new(OpenStorage::new(&root.dir)?));
+            let entries = opened.list(&root)?;
             entries.iter().filter_map(|entry| entry.parse().ok()).collect()
         }
     };
@@ -96,7 +98,8 @@ fn list(worker: &Worker, storage: &str, vm: Option<&str>) -> Result<BackupReport
         if position > 0 && is_at_limit {
             return Ok(BackupReport { is_partial: true, ..report });
         }
-        let repository = Repository::with_mirror(worker, storage, id, mirror.clone())?;
+        let mut repository = Repository::with_mirror(worker, storage, id, mirror.clone())?;
+        repository.listed_storage.clone_from(&listed_storage);
         match filtered_catalog(&repository, name_filter) {
             Ok(catalog) if vm == Some(id.as_str()) => {
                 report.backups.extend(catalog.to_api_with_identities(storage, id));
@@ -116,9 +119,9 @@ fn list(worker: &Worker, storage: &str, vm: Option<&str>) -> Result<BackupReport
 /// Returns a VM's catalog, or an empty catalog if the VM's name does not match `name_filter`. The
 /// name is taken from the newest manifest that can be read.
 fn filtered_catalog(repository: &Repository, name_filter: Option<&str>) -> Result<Catalog> {
-    let newest = newest_readable_manifest(repository)?;
     let is_match = match name_filter {
         Some(name) => {
+            let newest = newest_readable_manifest(repository)?;
             newest.is_some_and(|manifest| manifest.guest.name().eq_ignore_ascii_case(name))
         }
         None => true,

@@ -6,6 +6,7 @@
 //! A *record* is a small JSON file that peerage keeps on a storage.
 
 mod locks;
+mod open_storage;
 mod permissions;
 
 use std::fs::{self, File};
@@ -26,6 +27,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub(crate) use self::locks::{check_locks, is_locked, refuses_lock};
+pub(crate) use self::open_storage::OpenStorage;
 pub(crate) use self::permissions::{give_to_qemu, let_qemu_read, make_image_private};
 use crate::error::{AtPath as _, optional};
 use crate::state::durable;
@@ -84,11 +86,16 @@ fn check_mounted(dir: &StorageDir) -> Result<()> {
 
 /// Opens a regular file. With `O_CREAT`, its directory is created too.
 pub(crate) fn open(file: &FileRef, flags: OFlags) -> Result<File> {
-    let (subdir, name) = file.split();
-    let path = file.path();
+    let (subdir, _) = file.split();
     let if_missing =
         if flags.contains(OFlags::CREATE) { IfMissing::Create } else { IfMissing::Fail };
-    let dir = open_dir(&file.dir, subdir, if_missing)?;
+    open_in(open_dir(&file.dir, subdir, if_missing)?, file, flags)
+}
+
+/// Opens a regular file, given its directory.
+fn open_in(dir: OwnedFd, file: &FileRef, flags: OFlags) -> Result<File> {
+    let (_, name) = file.split();
+    let path = file.path();
 
     // Opening a FIFO would block, so `O_NONBLOCK` is set until the file is known to be regular.
     let flags = flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -113,7 +120,11 @@ pub(crate) fn list(dir: &StorageDir, subdir: &str) -> Result<Vec<String>> {
     let Some(opened) = optional(open_dir(dir, subdir, IfMissing::Fail))? else {
         return Ok(Vec::new());
     };
-    let mut names = list_names(&opened).at(dir.file(subdir).path())?;
+    sorted_names(&opened, &dir.file(subdir))
+}
+
+fn sorted_names(opened: &OwnedFd, dir: &FileRef) -> Result<Vec<String>> {
+    let mut names = list_names(opened).at(dir.path())?;
     names.sort();
     Ok(names)
 }

@@ -38,7 +38,7 @@ pub struct GetBackupCoverage {
     /// Otherwise no storage is read.
     #[serde(deserialize_with = "deserialize_flag", skip_serializing_if = "std::ops::Not::not")]
     pub recheck: bool,
-    /// Whether to wait at most two seconds for that check, which then goes on in the background.
+    /// Whether to wait at most 50 ms for that check, which then goes on in the background.
     #[serde(deserialize_with = "deserialize_flag", skip_serializing_if = "std::ops::Not::not")]
     pub brief: bool,
 }

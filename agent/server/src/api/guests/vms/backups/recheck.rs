@@ -26,7 +26,7 @@ use crate::api::{Agent, Serve};
 const LIMITS: FanOut = FanOut::new(32, Duration::from_secs(9));
 
 /// How long a brief request waits for the findings.
-const BRIEF_WAIT: Duration = Duration::from_secs(2);
+const BRIEF_WAIT: Duration = Duration::from_millis(50);
 
 /// Maximum number of copies that one request has a node check. Its hourly check has no such limit.
 const COPIES_MAX: usize = 2000;
