@@ -56,13 +56,16 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
     };
     let list_certs = ListCerts::default();
     let list_approvals = ListPendingApprovals::default();
-    let (members, certs, approvals, backups, schedule, former_nodes) = tokio::join!(
+    let (members, certs, approvals, backups, schedule, former_nodes, jobs, failover, vm_settings) = tokio::join!(
         client.call(&ListMembers {}),
         client.call(&list_certs),
         client.call(&list_approvals),
         client.call(&list_last_backup),
         client.call(&GetBackupSchedule {}),
-        client.call(&ListFormerNodes {})
+        client.call(&ListFormerNodes {}),
+        check_backup_jobs(client),
+        check_failover(client),
+        check_vm_settings(client)
     );
 
     let unapproved = approvals.map(|approvals| {
@@ -76,8 +79,8 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
         ("certificates", certs.map(|certs| check_certs(&certs))),
         ("secrets", unapproved),
         ("backup", backups.map(|page| vec![check_backup(&page)])),
-        ("the backup jobs", check_backup_jobs(client).await),
-        ("failover", check_failover(client).await),
+        ("the backup jobs", jobs),
+        ("failover", failover),
         ("the schedule of backups", schedule),
         ("the nodes of documents", former_nodes),
     ];
@@ -85,7 +88,7 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
     for (what, result) in results {
         findings.extend(result.unwrap_or_else(|error| vec![not_checked(what, &error)]));
     }
-    findings.extend(check_vm_settings(client).await);
+    findings.extend(vm_settings);
     if let conflicts @ 1.. = status.settings.conflicts {
         findings.push(Finding::warning(
             "conflicts",

@@ -8,6 +8,7 @@ mod failover;
 use std::path::PathBuf;
 
 use clap::Args;
+use futures_util::future::join;
 use futures_util::{StreamExt, stream};
 use peerage_api::cluster::members::{ListMembers, MemberState};
 use peerage_api::cluster::node::GetStatus;
@@ -87,11 +88,13 @@ async fn diagnose(
     let mut rows =
         Vec::from_iter(local.into_iter().map(|finding| Row { node: name.clone(), finding }));
 
-    // Have the agents check their nodes, then check the cluster as a whole.
+    // Have the agents check their nodes, and meanwhile check the cluster as a whole.
     if let Ok(status) = &status {
         let node_checks = check_nodes(&status.node.name, args.all, client);
-        rows.extend(console.with_progress("checking", node_checks).await);
-        let findings = cluster::check_cluster(status, &client.clone().through(None)).await;
+        let direct = client.clone().through(None);
+        let checks = join(node_checks, cluster::check_cluster(status, &direct));
+        let (node_rows, findings) = console.with_progress("checking", checks).await;
+        rows.extend(node_rows);
         rows.extend(findings.into_iter().map(|finding| Row { node: None, finding }));
     }
     // The worst findings come last, where they stay on the screen.
