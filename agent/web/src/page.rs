@@ -7,7 +7,7 @@ use maud::{DOCTYPE, Markup, html};
 use peerage_access_proto::Requirement;
 use peerage_api::guests::Phase;
 use peerage_api::{ApiError, ErrorCode};
-use peerage_guide::TOPICS;
+use peerage_guide::{TOPICS, Topic};
 use peerage_types::notice::NoticeTopic;
 
 use super::assets::{ICON, SCRIPT, STYLE};
@@ -104,6 +104,8 @@ impl View {
 
     /// Renders the top bar. `guide` is the topic of the guide that explains the page.
     pub(super) fn render_top_bar(&self, guide: Option<&str>) -> Markup {
+        let topic = guide.unwrap_or(TOPICS[0].name);
+        debug_assert!(Topic::named(topic).is_some(), "the guide has no topic {topic}");
         let (node, datacenter) = self.agent.names();
         let labels = &self.messages().shell;
         let is_signed_in_to_cluster = datacenter.is_some() && self.request_context.who.is_ok();
@@ -136,7 +138,7 @@ impl View {
                 } @else {
                     span.seat.push { (connected_node) }
                 }
-                a.icon href={ "/guide/" (guide.unwrap_or(TOPICS[0].name)) } title=(labels.about_this)
+                a.icon href={ "/guide/" (topic) } title=(labels.about_this)
                     aria-label=(labels.about_this) { "?" }
                 (self.render_user_menu())
             }

@@ -31,7 +31,7 @@ pub(super) async fn show_devices(view: View, Path(node): Path<String>) -> Respon
         }
         div.stack { (body) }
     };
-    view.page_with_sidebar(labels.devices, "devices", Some(&node.id), &content)
+    view.page_with_sidebar(labels.devices, "passthrough", Some(&node.id), &content)
 }
 
 fn render_devices(view: &View, node_id: &str, node_name: &str, devices: &HostDevices) -> Markup {
