@@ -180,7 +180,7 @@ impl Mesh {
     ///
     /// Frames on one connection arrive in order and without gaps, except during an MTU black hole:
     /// in-flight frames are then cancelled and only small frames are sent, on a best-effort basis.
-    /// On a distant path, a second copy of a small frame can arrive at any time.
+    /// On a distant path, a second copy of a small frame can also arrive, even before earlier frames.
     /// Frames on a connection that closes are lost. The caller must repair such losses after
     /// [`Event::Released`] and [`Event::Connected`] respectively.
     ///

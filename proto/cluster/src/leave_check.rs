@@ -70,8 +70,8 @@ impl Loss {
             }
         };
         let (unseen_changes, _) = replica.delta(seen);
-        // Only this node's own changes are at risk, because every other change is on its writer's
-        // disk.
+        // Only this node's own changes are at risk, because every other acknowledged change is on its
+        // writer's disk.
         let own = unseen_changes.iter().filter(|change| change.dot.writer.node == me);
         let unseen = own.map(|change| &change.path).filter(|path| !path.is_reserved());
         Some(Self {

@@ -15,7 +15,7 @@ pub(super) mod stats;
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use peerage_base::task::spawn;
 use peerage_cluster::mesh::{Condition, ConnectionRank, Path};
 use peerage_cluster::wire::{CloseCode, Hello, StreamKind, truncate_message};
@@ -35,7 +35,7 @@ use self::stats::{Counters, PeerStatus};
 use super::paths::relay::RelayPaths;
 use super::wire::congestion_observer::AckObserver;
 use super::wire::disconnect::DisconnectReason;
-use super::wire::frames::{OpenError, kind_byte, put_frame};
+use super::wire::frames::{OpenError, kind_byte};
 use super::wire::hello::HelloOutcome;
 use super::wire::tls::derive_connection_id;
 
@@ -288,9 +288,7 @@ impl Peer {
         spawn(async move {
             sleep(COPY_DELAY).await;
             if !peer.black_hole.is_large_data_paused() {
-                let mut framed = BytesMut::new();
-                put_frame(&mut framed, &frame);
-                peer.send_message(StreamKind::Push, framed.freeze());
+                peer.send_message(StreamKind::PushCopy, frame);
             }
         });
     }

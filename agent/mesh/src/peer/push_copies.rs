@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use peerage_cluster::wire::StreamKind;
 use peerage_types::token_bucket::{RateLimit, TokenBucket};
 
 /// The delay of a copy, which keeps it out of the packet of its original.
@@ -14,7 +15,7 @@ pub(super) const COPY_DELAY: Duration = Duration::from_millis(2);
 const RTT_MIN: Duration = Duration::from_millis(10);
 
 /// The largest frame that is copied, in bytes.
-const FRAME_BYTES_MAX: usize = 4096;
+const FRAME_BYTES_MAX: usize = StreamKind::PushCopy.frame_bytes_max();
 
 /// Limits the copies, so that sustained writes do not double their traffic.
 const RATE_LIMIT: RateLimit = RateLimit { per_second: 20.0, burst: 20.0 };

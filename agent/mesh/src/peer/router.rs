@@ -278,6 +278,8 @@ impl InboundDispatcher {
             self.receive_message(kind, queue, recv).await;
         } else if let Some(queue) = self.router.frames.get(&kind) {
             self.receive_frames(kind, queue, recv).await;
+        } else if kind == StreamKind::PushCopy {
+            self.receive_frame_copy(recv).await;
         } else {
             stop_stream(&mut recv, StreamCode::UnknownKind);
         }
@@ -300,6 +302,21 @@ impl InboundDispatcher {
             Ok(Ok(None)) => stop_stream(&mut recv, StreamCode::TooLong),
             Ok(Err(_)) => {}
             Err(_) => stop_stream(&mut recv, StreamCode::TooSlow),
+        }
+    }
+
+    /// Queues the copy of a push frame, unless it would have to wait. It would then hold one of the
+    /// peer's streams, which messages need.
+    async fn receive_frame_copy(&self, mut recv: RecvStream) {
+        let reading = read_to_end_bounded(&mut recv, StreamKind::PushCopy.frame_bytes_max());
+        if let Ok(Ok(Some(bytes))) = timeout(MESSAGE_TIMEOUT, reading).await
+            && let Some(queue) = self.router.frames.get(&StreamKind::Push)
+            && let Ok(place) = self.frame_permits.clone().try_acquire_owned()
+            && queue.try_send(Frame { from: self.from, bytes, place }).is_ok()
+        {
+            self.counters.messages_in.add(1);
+        } else {
+            self.counters.messages_dropped.add(1);
         }
     }
 

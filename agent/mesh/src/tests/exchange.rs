@@ -48,6 +48,22 @@ async fn peers_exchange_all_kinds_of_traffic() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn push_copies_for_a_stalled_receiver_leave_streams_for_messages() {
+    let (_network, [a, mut b]) = start_members();
+    a.connect_to(&b).await;
+
+    // Nothing takes the frames, as while the receiver's disk hangs.
+    for _ in 0..200 {
+        a.mesh.send_message(b.id, StreamKind::PushCopy, Bytes::from_static(b"copy"));
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    a.mesh.send_message(b.id, StreamKind::Vitals, Bytes::from_static(b"message"));
+
+    assert_eq!(with_timeout(b.messages.recv()).await.unwrap().bytes, "message");
+    assert_eq!(with_timeout(b.frames.recv()).await.unwrap().bytes, "copy");
+}
+
+#[tokio::test(start_paused = true)]
 async fn unknown_stream_kind_only_fails_that_stream() {
     let (_network, [a, mut b]) = start_members();
     with_timeout(a.mesh.connect(b.id)).await.unwrap();

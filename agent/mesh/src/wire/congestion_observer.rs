@@ -2,7 +2,7 @@
 //!
 //! quinn reports the size of acknowledged packets only to the congestion controller, so this module
 //! wraps CUBIC (RFC 9438) and records the callbacks. The only change in behaviour is a minimum
-//! window, while only small data is being sent and while a joiner receives its snapshot.
+//! window, which is larger while only small data is being sent and while a joiner receives its snapshot.
 
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,6 +15,11 @@ use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, Cubic,
 use quinn_proto::RttEstimator;
 
 use crate::preauth::PreauthGuard;
+
+/// Minimum congestion window, in bytes: that of a new connection (RFC 9002, section 7.2). The window
+/// of a mostly idle connection shrinks with each loss and never grows, so at QUIC's minimum of two
+/// packets a push would wait for the acknowledgement of the one before.
+const WINDOW_MIN: u64 = 12_000;
 
 /// Minimum congestion window during an MTU black hole, in bytes. Lost large packets count as in
 /// flight until a long timer expires, so without a minimum they would block small data.
@@ -122,7 +127,7 @@ impl AckObserver {
         } else if self.small_only.load(Ordering::Relaxed) {
             SMALL_WINDOW
         } else {
-            0
+            WINDOW_MIN
         }
     }
 
@@ -243,7 +248,7 @@ mod tests {
         let observer = AckObserver { has_snapshot_window: true.into(), ..AckObserver::default() };
         assert_eq!(observer.window_min(), SNAPSHOT_WINDOW);
         observer.on_lost();
-        assert_eq!(observer.window_min(), 0);
+        assert_eq!(observer.window_min(), WINDOW_MIN);
     }
 
     /// Two 1,000-byte datagrams in one batch must not count as a full packet that never arrives.

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use peerage_engines::RunState;
 use peerage_guest::vm::{BridgeUsage, StorageBackend, VmId, VmUsage, VolumeUsage};
 use peerage_helper::vms::RECORD_EXTENSION;
 use peerage_vm::Result;
@@ -71,9 +70,8 @@ fn read_usage(worker: &Worker, id: VmId, bridges: &[HostBridge]) -> Result<VmUsa
         nics.clone_from(&spec.nics);
     }
 
-    // A running VM keeps the bridges with which it was started. A stopped one has those of its spec.
-    let is_as_specified = spec.is_some() && worker.hypervisor.run_state(&id)? == RunState::Off;
-    let state = if is_as_specified { None } else { worker.hypervisor.state(&id)? };
+    // A running VM keeps the bridges with which it was started.
+    let state = worker.hypervisor.state(&id)?;
     for xml in state.iter().flat_map(|state| state.live_xml.iter().chain([&state.xml])) {
         let domain = Domain::parse(xml)?;
         nics.extend(domain.ports.into_iter().map(|port| port.nic));

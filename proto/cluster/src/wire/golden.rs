@@ -103,7 +103,7 @@ fn wire_codes_are_stable() {
     let kinds: String = kinds.map(|(byte, kind)| format!("{byte} {kind:?} ")).collect();
     assert_eq!(
         kinds,
-        "1 Vitals 2 Push 3 Relay 4 Digest 5 Trial 6 Notify 7 Resources 16 Sync 17 InviteUses 18 Clock \
-         19 Call 20 Cut 21 Challenge 22 Guests 23 Tasks "
+        "1 Vitals 2 Push 3 Relay 4 Digest 5 Trial 6 Notify 7 Resources 8 PushCopy 16 Sync \
+         17 InviteUses 18 Clock 19 Call 20 Cut 21 Challenge 22 Guests 23 Tasks "
     );
 }

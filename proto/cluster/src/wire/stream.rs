@@ -16,6 +16,8 @@ pub enum StreamKind {
     Digest,
     /// Unidirectional: ordered frames of changes and receipts, for the lifetime of the connection.
     Push,
+    /// Unidirectional: a second copy of one frame of [`Self::Push`]. A busy receiver drops it.
+    PushCopy,
     /// Unidirectional: one message to or from a relay.
     Relay,
     /// Unidirectional: padding that probes the path MTU. No node serves this kind; the receiver
@@ -46,7 +48,7 @@ pub enum StreamKind {
 
 impl StreamKind {
     /// All kinds that this version knows.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Vitals,
         Self::Push,
         Self::Relay,
@@ -62,6 +64,7 @@ impl StreamKind {
         Self::Guests,
         Self::Resources,
         Self::Tasks,
+        Self::PushCopy,
     ];
 
     /// Returns the wire value.
@@ -74,6 +77,7 @@ impl StreamKind {
             Self::Trial => 5,
             Self::Notify => 6,
             Self::Resources => 7,
+            Self::PushCopy => 8,
             Self::Sync => 16,
             Self::InviteUses => 17,
             Self::Clock => 18,
@@ -98,7 +102,7 @@ impl StreamKind {
             Self::Digest => DIGEST_BYTES_MAX,
             Self::Push | Self::Sync | Self::Cut | Self::Guests => sync::FRAME_BYTES_MAX,
             Self::Relay => RELAY_BYTES_MAX,
-            Self::Trial | Self::InviteUses | Self::Call => 4 * 1024,
+            Self::PushCopy | Self::Trial | Self::InviteUses | Self::Call => 4 * 1024,
             Self::Clock => 256,
         }
     }

@@ -18,9 +18,8 @@ use crate::view::View;
 use crate::widgets::table::render_action_table;
 
 pub(crate) async fn render_backup_panels(view: &View) -> Markup {
-    // A check writes to the records, which causes a live update with its findings. That must not
-    // check again.
-    let request = GetBackupCoverage { recheck: !view.is_refresh, brief: true };
+    // A check writes to the records, which causes a live update. That must not check again.
+    let request = GetBackupCoverage { recheck: !view.is_refresh, brief: false };
     let (jobs, coverage) = tokio::join!(view.call(ListBackupJobs {}), view.call(request));
     let coverage = match coverage {
         Ok(coverage) => coverage,
