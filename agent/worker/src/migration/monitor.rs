@@ -46,7 +46,7 @@ pub(super) fn run_monitored<T>(
 
     // Nothing is sent on this channel. Dropping the sender stops the monitor.
     let (stop_sender, stop_receiver) = sync_channel(0);
-    thread::scope(|scope| {
+    let result = thread::scope(|scope| {
         let span = Span::current();
         let monitor = scope.spawn(move || {
             span.in_scope(|| monitor_job(&hypervisor, channel, id, initial_state, &stop_receiver))
@@ -55,7 +55,15 @@ pub(super) fn run_monitored<T>(
         drop(stop_sender);
         let abort_reason = monitor.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         result.map_err(|error| abort_reason.unwrap_or(error))
-    })
+    });
+
+    // QEMU keeps the limit, which would also apply to a later `virsh migrate`.
+    if result.is_err()
+        && let Ok(hypervisor) = Libvirt::new()
+    {
+        set_max_downtime(&hypervisor, channel, id, DOWNTIME_DEFAULT);
+    }
+    result
 }
 
 /// Samples libvirt's job until `stop_receiver` is closed. If it aborts the job, it returns why.
@@ -68,6 +76,7 @@ fn monitor_job(
 ) -> Option<VmError> {
     let start = Instant::now();
     let mut convergence = Convergence::default();
+    let mut accepted_downtime = convergence.downtime();
     let mut abort_reason: Option<VmError> = None;
     let mut progress = ProgressReporter { channel, last_line_at: start, sent_at_last_line: 0 };
 
@@ -92,12 +101,12 @@ fn monitor_job(
         progress.report(statistics.sent_bytes, statistics.remaining_bytes, sample.throttle);
 
         // If the guest is too busy, `convergence` raises the allowed downtime, or gives up.
-        let old_downtime = convergence.downtime();
         if let Err(why) = convergence.on_sample(sample, start.elapsed()) {
             abort_reason = Some(VmErrorKind::Failed.error(why));
         }
-        if convergence.downtime() != old_downtime {
-            set_max_downtime(hypervisor, channel, id, convergence.downtime());
+        let downtime = convergence.downtime();
+        if downtime != accepted_downtime && set_max_downtime(hypervisor, channel, id, downtime) {
+            accepted_downtime = downtime;
         }
     }
     abort_reason
@@ -139,16 +148,25 @@ fn read_statistics(hypervisor: &dyn Hypervisor, id: &VmId) -> Option<JobStatisti
     })
 }
 
-/// Lets QEMU pause the guest for up to `limit`, and reports a limit above QEMU's default.
-fn set_max_downtime(hypervisor: &dyn Hypervisor, channel: &Channel, id: &VmId, limit: Duration) {
+/// Lets QEMU pause the guest for up to `limit`, and reports a limit above QEMU's default. Returns
+/// whether libvirt has accepted it.
+fn set_max_downtime(
+    hypervisor: &dyn Hypervisor,
+    channel: &Channel,
+    id: &VmId,
+    limit: Duration,
+) -> bool {
     let downtime = limit.as_millis() as u64;
     if let Err(error) = hypervisor.migration().set_max_downtime(id, downtime) {
         warn!(vm = %id, %error, "cannot raise the downtime limit");
-    } else if limit > DOWNTIME_DEFAULT {
+        return false;
+    }
+    if limit > DOWNTIME_DEFAULT {
         channel.report(format_args!(
             "the guest is busy, so it may now be paused for up to {downtime} ms"
         ));
     }
+    true
 }
 
 /// Updates the task's progress, and adds a line to its output once per `REPORT_INTERVAL`.

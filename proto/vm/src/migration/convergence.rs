@@ -12,8 +12,10 @@
 
 use std::time::Duration;
 
-/// The longest pause during the first passes over the memory, and their number.
+/// The longest pause during the first passes over the memory.
 const DOWNTIME_FIRST: Duration = Duration::from_millis(30);
+
+/// How many passes are tried with [`DOWNTIME_FIRST`].
 const FIRST_PASSES: u64 = 3;
 
 /// QEMU's default for the longest pause.
