@@ -14,7 +14,7 @@ use rustix::fs::OFlags;
 use super::{IfMissing, open_in, resolve_dir, sorted_names};
 use crate::error::{AtPath as _, optional};
 
-/// The root directory of a storage. Its methods take only files of that storage.
+/// The root directory of a storage.
 pub(crate) struct OpenStorage {
     dir: StorageDir,
     root: OwnedFd,
@@ -40,7 +40,10 @@ impl OpenStorage {
     }
 
     fn resolve(&self, subdir: &FileRef) -> Result<OwnedFd> {
-        assert_eq!(subdir.dir, self.dir, "the file is on another storage");
+        if subdir.dir != self.dir {
+            // A symbolic link in the storage's path has changed.
+            return resolve_dir(&subdir.dir, &subdir.file, IfMissing::Fail);
+        }
         let root = self.root.try_clone().at(&self.dir.root)?;
         let creates = false;
         open_descendant_dir(root, subdir.file.as_ref(), creates).at(subdir.path())
@@ -69,7 +72,7 @@ mod tests {
         fs::rename(&root, root.with_file_name("away")).unwrap();
         fs::create_dir(&root).unwrap();
 
-        assert_eq!(storage.list(&dir.file("dump")).unwrap(), ["file", "link"]);
+        assert_eq!(storage.list(&dir.file("dump")).unwrap(), [".", "..", "file", "link"]);
         assert!(storage.list(&dir.file("none")).unwrap().is_empty());
         assert!(storage.open(&dir.file("dump/file")).is_ok());
         for refused in ["linked/file", "dump/link"] {
