@@ -198,9 +198,8 @@ impl Agent {
                      forwarded again";
                 refused_error(message).hint(format!("run the command directly on {name}"))
             })?;
-        if self.is_known_to_be_down(id) {
-            // If the node has just returned, the next call then finds it online.
-            mesh.connect_in_background(*id);
+        // A node that has just returned is connected before it counts as online.
+        if self.is_known_to_be_down(id) && mesh.peer(*id).is_none_or(|peer| peer.doubted) {
             return Err(self.unreachable_error(id, name));
         }
         let head = CallHead { asker };

@@ -41,8 +41,9 @@ const RESOLVED_ADDRESSES_MAX: usize = 4;
 const ATTEMPTS: usize = 3;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(600);
 
-/// The same for a member that is down, to which the longest round trip of the others is added.
-const DOWN_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(30);
+/// The timeout of an attempt for a member that is down, before the longest round trip of the others
+/// is added. A late answer counts for the next attempt, so all together allow for another continent.
+const DOWN_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(100);
 
 const DNS_TIMEOUT: Duration = Duration::from_secs(3);
 
