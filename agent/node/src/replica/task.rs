@@ -1,6 +1,6 @@
 //! The task that owns the replica. It feeds requests to the [`WritePipeline`] and executes its outputs: it
-//! commits first, and only then publishes, pushes, acknowledges and notifies watchers. Only settings
-//! are earlier: this node's are pushed during the sync, and others' are forwarded and notified at once.
+//! commits first, and only then publishes, pushes, acknowledges and notifies watchers. Settings are an
+//! exception: this node's are pushed during the sync, and others' are forwarded and notified at once.
 //!
 //! The task waits for the disk, and briefly for more writes to group into a commit, but never for a
 //! peer: outgoing messages go into non-blocking queues.
@@ -215,7 +215,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     }
 
     /// Stores a commit, and handles incoming requests in the meantime. Its settings are pushed once
-    /// the disk has taken them, so a write that a full disk refuses reaches no other node.
+    /// the disk has taken them, so a write that the disk refuses outright reaches no other node.
     async fn store_commit(
         &mut self,
         commit: &Commit,
@@ -234,7 +234,10 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
                 outcome = &mut committing => break outcome,
                 signal = &mut appended, if awaits_append => {
                     awaits_append = false;
-                    is_pushed = signal.is_ok() && self.push_early();
+                    if signal.is_ok() {
+                        self.push_early();
+                        is_pushed = true;
+                    }
                 }
                 () = sleep_or_pend(until_push) => self.push_batch(),
                 count = self.requests.recv_many(request_buffer, capacity), if capacity > 0 => {
@@ -252,13 +255,11 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         }
     }
 
-    /// Queues the settings of the commit in flight. Returns whether there were any.
-    fn push_early(&mut self) -> bool {
+    /// Queues the settings of the commit in flight.
+    fn push_early(&mut self) {
         let changes = self.pipeline.take_early_pushes();
-        let has_changes = !changes.is_empty();
         self.batch.add(self.pipeline.replica().node_id(), changes, self.clock.now().mono);
         self.push_if_due();
-        has_changes
     }
 
     /// Handles requests in arrival order.

@@ -508,7 +508,7 @@ impl<R> WritePipeline<R> {
     }
 
     /// Reports that the commit in flight failed, which also discards the pending group. Returns the
-    /// replies of all waiting callers, none of whose requests took effect. No requests may be
+    /// replies of all waiting callers, none of whose requests took effect here. No requests may be
     /// submitted until [`reloaded`](Self::reloaded).
     ///
     /// # Panics

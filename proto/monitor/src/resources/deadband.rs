@@ -45,7 +45,7 @@ pub fn has_load_changed(before: &NodeMeta, now: &NodeMeta) -> bool {
     has_figure_changed(&usage_figures(before), &usage_figures(now), Figure::Load)
 }
 
-/// Returns the same for the memory in use.
+/// Returns whether the memory in use in a node's metadata has changed beyond its deadband.
 pub fn has_memory_changed(before: &NodeMeta, now: &NodeMeta) -> bool {
     has_figure_changed(&usage_figures(before), &usage_figures(now), Figure::MemoryUsed)
 }

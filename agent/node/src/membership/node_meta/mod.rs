@@ -47,7 +47,8 @@ const QUIET_PAUSE: Duration = Duration::from_secs(30);
 /// regardless of cluster size.
 const MEMORY_PER_MEMBER: Duration = Duration::from_secs(2);
 
-/// The same for the load, which changes all the time on a busy host, and decides no placement.
+/// Minimum interval between a node's load updates, multiplied like [`MEMORY_PER_MEMBER`]. It is
+/// longer, because the load of a busy host changes all the time and decides no placement.
 const LOAD_PER_MEMBER: Duration = Duration::from_secs(10);
 
 /// Minimum interval between a node's urgent updates, multiplied by the number of nodes it gossips
