@@ -31,7 +31,7 @@ use crate::replica::receipts::Receipts;
 /// Capacity of the request queue. Callers block when it is full.
 const REQUESTS_MAX: usize = 1024;
 
-/// What the callers are told if a sync fails after its changes were pushed.
+/// Added to the error of a sync that fails after its changes were pushed.
 const MAY_BE_REPLICATED: &str =
     "other nodes may have received the change, so check it on one of them";
 

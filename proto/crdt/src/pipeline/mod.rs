@@ -447,7 +447,7 @@ impl<R> WritePipeline<R> {
 
     /// Takes the changes of the commit in flight that can be pushed while it is synced.
     ///
-    /// If the sync is lost, no caller has been told of success, and anti-entropy returns the changes
+    /// If the sync is lost, no write has been acknowledged, and anti-entropy returns the changes
     /// to this node. Their dots are not used again, since each start and each failed commit begins a
     /// new writer. System records wait for the sync, because this node acts on them afterwards.
     pub fn take_early_pushes(&mut self) -> Vec<SignedChange> {
