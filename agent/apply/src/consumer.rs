@@ -111,7 +111,7 @@ impl ConsumerKind {
     async fn wait_for_drift(&self, context: &ApplyContext) {
         match self {
             Self::Storage(storage) => storage.wait_for_drift(context).await,
-            Self::Network(network) => network.wait_for_drift().await,
+            Self::Network(network) => network.wait_for_drift(context).await,
             _ => std::future::pending().await,
         }
     }

@@ -245,6 +245,12 @@ impl Consumers {
                     {
                         consumer.on_change(&DirtyPaths { all: true, ..DirtyPaths::default() });
                     }
+                    if new_views.revisions.claims != last_views.revisions.claims
+                        && let Some(consumer) = self.get(network::NETWORK)
+                        && let Some(network) = consumer.as_network()
+                    {
+                        network.claims_changed.notify_one();
+                    }
                     last_views = new_views;
                     if changed.is_err() {
                         return;

@@ -5,8 +5,9 @@
 //! ones. It leases only what it has claimed, and reserves the others' leases for their clients. Claiming
 //! ahead means that a new lease waits for no other node.
 //!
-//! If two nodes claim one address, as they can in a partition, a lease wins against a spare address, and
-//! otherwise the lower node ID wins. A guest of the loser gets another address at its next renewal.
+//! If two nodes claim one address, as they can at the same time or in a partition, a lease wins against a
+//! spare address, and otherwise the lower node ID wins. A guest of the loser gets another address at its
+//! next renewal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -20,7 +21,7 @@ use super::cluster::{Cluster, Host};
 use super::plan::DhcpRange;
 
 /// The prefix of the records' paths. The node's ID follows.
-const RECORDS: &str = "@dhcp/";
+pub const CLAIM_RECORDS: &str = "@dhcp/";
 const FIELD: &str = "claims";
 
 /// The most spare addresses that a node claims in one subnet.
@@ -44,8 +45,8 @@ pub fn parse_leases(file: &str) -> Leases {
 /// Returns the claims of all nodes, by node ID.
 pub fn read_claims(replica: &Replica) -> BTreeMap<String, Claims> {
     let mut by_node = BTreeMap::new();
-    for (path, document) in replica.documents(RECORDS) {
-        if let Some(node) = path.as_str().strip_prefix(RECORDS)
+    for (path, document) in replica.documents(CLAIM_RECORDS) {
+        if let Some(node) = path.as_str().strip_prefix(CLAIM_RECORDS)
             && let Some(claims) = system_record::read(document, FIELD)
         {
             by_node.insert(node.to_owned(), claims);
@@ -54,9 +55,36 @@ pub fn read_claims(replica: &Replica) -> BTreeMap<String, Claims> {
     by_node
 }
 
+/// Returns whether the node `me` claims an address that another node has won, and so must stop
+/// offering it.
+pub fn has_lost_claim(me: &str, by_node: &BTreeMap<String, Claims>) -> bool {
+    for (subnet, own) in by_node.get(me).into_iter().flatten() {
+        for (node, claims) in by_node.iter().filter(|(node, _)| *node != me) {
+            let Some(theirs) = claims.get(subnet) else { continue };
+            let is_lower = node.as_str() < me;
+            if own.iter().any(|(address, ours)| wins(theirs.get(address), ours.as_ref(), is_lower))
+            {
+                return true;
+            }
+        }
+    }
+    false
+}
+
+/// Returns whether another node's claim on an address wins against this node's. A claim with a client
+/// is a lease, and one without is a spare address. `is_lower` says that the other node has the lower ID.
+fn wins(theirs: Option<&Option<ClientId>>, ours: Option<&ClientId>, is_lower: bool) -> bool {
+    match (theirs, ours) {
+        (None, _) | (Some(None), Some(_)) => false,
+        (Some(Some(_)), None) => true,
+        (Some(None), None) => is_lower,
+        (Some(Some(theirs)), Some(ours)) => theirs != ours && is_lower,
+    }
+}
+
 /// Returns the edit that stores a node's claims.
 pub fn claims_edit(node: &str, claims: &Claims) -> (Path, Edit) {
-    let path = system_record::path(&format!("{RECORDS}{node}"));
+    let path = system_record::path(&format!("{CLAIM_RECORDS}{node}"));
     if claims.is_empty() {
         return system_record::remove(path);
     }
@@ -197,15 +225,8 @@ impl Pool {
         claims
     }
 
-    /// Returns whether another node's claim on an address wins against this node's. A claim with a
-    /// client is a lease, and one without is a spare address.
     fn is_lost(&self, address: IpAddr, client: Option<&ClientId>) -> bool {
-        self.others.iter().any(|(node, claims)| match (claims.get(&address), client) {
-            (None, _) | (Some(None), Some(_)) => false,
-            (Some(Some(_)), None) => true,
-            (Some(None), None) => *node < self.me,
-            (Some(Some(theirs)), Some(ours)) => theirs != ours && *node < self.me,
-        })
+        self.others.iter().any(|(node, claims)| wins(claims.get(&address), client, *node < self.me))
     }
 
     fn contains(&self, address: IpAddr) -> bool {

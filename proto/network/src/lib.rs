@@ -51,7 +51,9 @@ pub use firewall::{forward_rules, guard_table, nft_tables};
 pub use forward_records::{FORWARD_RECORDS, ForwardTarget, PortForward};
 pub use forwards::RETURN_TABLE;
 pub use gateways::small_mtu_problem;
-pub use leases::{claims_edit, next_claims, parse_leases, read_claims};
+pub use leases::{
+    CLAIM_RECORDS, claims_edit, has_lost_claim, next_claims, parse_leases, read_claims,
+};
 pub use monitor::{CHECK_INTERVAL, TunnelMonitor, TunnelState};
 pub use nft_syntax::NftTable;
 pub use plan::{

@@ -17,8 +17,9 @@ use std::time::Duration;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use peerage_crdt::{Path, Stamp};
-use peerage_network::{PortForward, SECTION, read_documents};
-use tokio::time::{Instant, sleep_until};
+use peerage_network::{PortForward, SECTION, has_lost_claim, read_claims, read_documents};
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
 use tracing::warn;
 
 use self::reconciler::Reconciler;
@@ -52,6 +53,8 @@ pub enum NetworkState {
 pub(super) struct NetworkConsumer {
     reconciler: tokio::sync::Mutex<Reconciler>,
     last_round: Mutex<LastRound>,
+    /// Notified when any node's claims on DHCP addresses change.
+    pub(super) claims_changed: Notify,
 }
 
 /// What a round has observed. The keys are the IDs of documents.
@@ -163,13 +166,23 @@ impl NetworkConsumer {
         paths_of(self.last_round().observation.detached.keys())
     }
 
-    /// Waits until the next round is due, or something else has changed a device of the plan.
-    pub(super) async fn wait_for_drift(&self) {
+    /// Waits until the next round is due, something else has changed a device of the plan, or another
+    /// node has won a DHCP address that this one offers. Other changes of the claims wait for the next
+    /// round, because a restart of dnsmasq interrupts the leases that it is about to offer.
+    pub(super) async fn wait_for_drift(&self, context: &ApplyContext) {
         let Some(next_at) = self.last_round().next_at else {
             return std::future::pending().await;
         };
         loop {
-            sleep_until(next_at.min(Instant::now() + DRIFT_INTERVAL)).await;
+            let check_at = next_at.min(Instant::now() + DRIFT_INTERVAL);
+            if timeout_at(check_at, self.claims_changed.notified()).await.is_ok() {
+                let me = context.membership.me.to_string();
+                let claims = query_replica(&context.membership, read_claims).await;
+                if has_lost_claim(&me, &claims.unwrap_or_default()) {
+                    return;
+                }
+            }
+
             let round = self.last_round();
             if Instant::now() >= next_at
                 || device_state(&round.observation.devices) != round.device_state

@@ -39,6 +39,8 @@ pub struct Views {
 pub struct Revisions {
     /// The keys, marks and forwards of the networks.
     pub network: u64,
+    /// The claims on DHCP addresses.
+    pub claims: u64,
     /// All that the firewall's policy is built from, besides the other views.
     pub firewall: u64,
     /// The settings `options`.
@@ -49,12 +51,14 @@ impl Revisions {
     fn after<'p>(self, mut changed: impl Iterator<Item = &'p Path> + Clone) -> Self {
         let network =
             changed.clone().any(|path| path.begins_with(peerage_network::PLANNED_RECORDS));
+        let claims = changed.clone().any(|path| path.begins_with(peerage_network::CLAIM_RECORDS));
         let options = changed.clone().any(|path| path.as_str() == "options");
         let inputs = [peerage_firewall::RECORDS, peerage_network::SECTION, vm_index::NODES];
         let firewall =
             network || changed.any(|path| inputs.iter().any(|prefix| path.begins_with(prefix)));
         Self {
             network: self.network + u64::from(network),
+            claims: self.claims + u64::from(claims),
             firewall: self.firewall + u64::from(firewall),
             options: self.options + u64::from(options),
         }

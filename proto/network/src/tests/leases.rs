@@ -5,8 +5,8 @@ use serde_json::json;
 
 use super::{documents, host, new_vnet};
 use crate::{
-    Claims, Cluster, Leases, NodePlan, Subnet, dnsmasq_options, next_claims, parse_leases,
-    plan_for_host, storage_servers,
+    Claims, Cluster, Leases, NodePlan, Subnet, dnsmasq_options, has_lost_claim, next_claims,
+    parse_leases, plan_for_host, storage_servers,
 };
 
 /// Nodes that share a simple zone, with their stored claims and the leases of their DHCP servers.
@@ -107,6 +107,23 @@ fn existing_leases_stay_unless_they_clash() {
     site.converge();
     assert!(site.served("a").contains(&address(60)) && site.served("b").contains(&address(61)));
     assert!(!site.served("b").contains(&address(60)) && !site.served("a").contains(&address(61)));
+}
+
+#[test]
+fn only_the_loser_of_concurrent_claims_has_to_claim_again() {
+    let mut site = Site::new(&["a", "b"]);
+    let losers = |site: &Site| ["id-a", "id-b"].map(|node| has_lost_claim(node, &site.claims));
+    let spare = Claims::from([("s".to_owned(), [(address(60), None)].into())]);
+    site.claims = [("id-a".to_owned(), spare.clone()), ("id-b".to_owned(), spare)].into();
+    assert_eq!(losers(&site), [false, true]);
+
+    site.lease("b", address(60), 1);
+    let leases = [("s".to_owned(), site.leases["b"].clone())].into();
+    site.claims.insert("id-b".to_owned(), next_claims(&site.plan("b").pools, &leases));
+    assert_eq!(losers(&site), [true, false]);
+
+    site.converge();
+    assert_eq!(losers(&site), [false, false]);
 }
 
 #[test]

@@ -104,14 +104,18 @@ fn hosts_lease_different_addresses_and_a_guest_keeps_its_own_on_another_host() {
         let data = site.fleet[host].data().parent().unwrap().display();
         site.shell(host, &format!("find {data} -name lan.conf -exec cat {{}} +"))
     };
-    for host in 0..2 {
-        until(
-            "the host has its part",
-            LATER,
-            || config(host),
-            |text| text.contains("dhcp-range") && !text.contains(".50,10.5.0.53"),
-        );
-    }
+    // Each host claims one address. If both claim the same at once, one of them claims again.
+    let own_range = |host: usize| {
+        let text = config(host);
+        let range = text.lines().find(|line| line.starts_with("dhcp-range"));
+        range.filter(|line| !line.contains(".50,10.5.0.53")).map(str::to_owned)
+    };
+    until(
+        "each host has its own part",
+        LATER,
+        || [0, 1].map(own_range),
+        |[first, second]| first.is_some() && second.is_some() && first != second,
+    );
     let ask = "busybox udhcpc -i eth0 -n -q -s /bin/true 2>&1 | grep -o 'lease of [0-9.]*'; true";
     let lease = |guest: &Arc<Namespace>| {
         until("a lease", LATER, || shell(guest, ask), |text| !text.is_empty())
