@@ -10,11 +10,16 @@ use peerage_inventory::Kind;
 use peerage_vm::backup::{BackupFile, Catalog, CatalogEntry, Manifest, SavedGuest, data_files};
 use peerage_vm::format::NEWEST_FORMAT;
 use peerage_vm::{Result, fail};
-use serde::Deserialize as _;
-use serde_json::Value;
+use serde::Deserialize;
 
 use super::repository::{CHECKSUMS, MANIFEST, Repository, VERDICT, Verdict};
 use crate::error::{AtPath as _, optional};
+
+/// What the manifests of all formats have in common.
+#[derive(Deserialize)]
+struct ManifestHeader {
+    format: u64,
+}
 
 impl Repository {
     /// Reads the manifests, and checks that their files exist with the right lengths.
@@ -59,17 +64,16 @@ impl Repository {
     pub(super) fn read_manifest(&self, name: &BackupName) -> Result<Option<Manifest>> {
         let Some(bytes) = optional(self.read(name, MANIFEST))? else { return Ok(None) };
         // Check the format first, so that a manifest of a newer release does not count as corrupt.
-        // Invalid JSON becomes `null`, which fails to deserialize below.
-        let value = serde_json::from_slice::<Value>(&bytes).unwrap_or_default();
+        let header = serde_json::from_slice::<ManifestHeader>(&bytes);
         let path = self.file(name, MANIFEST).path();
-        if value["format"].as_u64().is_some_and(|format| format > u64::from(NEWEST_FORMAT)) {
+        if header.is_ok_and(|header| header.format > u64::from(NEWEST_FORMAT)) {
             fail!(Refused, "{path} was written by a newer version of peerage: upgrade this node");
         }
 
         // The manifest's checksum is on the first line.
         let checksums = self.read(name, CHECKSUMS)?;
         let is_intact = checksums.starts_with(blake3::hash(&bytes).to_hex().as_bytes());
-        match Manifest::deserialize(value) {
+        match serde_json::from_slice::<Manifest>(&bytes) {
             Ok(manifest) if is_intact && self.is_valid(&manifest) => Ok(Some(manifest)),
             _ => fail!(Failed, "{} is damaged", path),
         }
