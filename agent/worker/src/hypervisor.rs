@@ -48,6 +48,12 @@ pub(crate) trait Hypervisor {
         false
     }
 
+    /// Returns libvirt's files of the domain `name`, each with a `domain` element: the definition,
+    /// and the status if it runs. They are quicker to read than [`state`](Self::state).
+    fn stored_xml(&self, _name: &str) -> Option<Vec<String>> {
+        None
+    }
+
     /// Creates or replaces a definition.
     fn define(&self, xml: &str) -> Result<()>;
 

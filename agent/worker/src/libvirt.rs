@@ -168,9 +168,13 @@ impl Hypervisor for Libvirt {
     }
 
     fn is_known_not_to_use(&self, name: &str, paths: &[String]) -> bool {
+        self.stored_xml(name).is_some_and(|documents| domain_files::rule_out(&documents, paths))
+    }
+
+    fn stored_xml(&self, name: &str) -> Option<Vec<String>> {
         let [definitions, statuses] =
             [domain_files::DEFINITIONS, domain_files::STATUSES].map(Path::new);
-        domain_files::rule_out(definitions, statuses, name, paths)
+        domain_files::read(definitions, statuses, name)
     }
 
     fn expand_cpu(&self, kind: &str, cpu_xml: &str) -> Result<String> {

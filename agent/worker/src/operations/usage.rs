@@ -1,7 +1,7 @@
 //! Lists the storages and bridges that this host's VMs and containers depend on. It touches no
 //! storage.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_guest::vm::{BridgeUsage, StorageBackend, VmId, VmUsage, VolumeUsage};
 use peerage_helper::vms::RECORD_EXTENSION;
@@ -20,16 +20,20 @@ use crate::{container, libvirt};
 pub(crate) fn list(worker: &Worker) -> Result<Vec<VmUsage>> {
     let mut ids = BTreeSet::from_iter(worker.state.list(RECORD_EXTENSION)?);
     let containers = container::record::read_all(&worker.state)?;
-    match worker.hypervisor.list() {
-        Ok(domains) => ids.extend(domains.into_iter().map(|(id, _)| id)),
+    let domain_names = match worker.hypervisor.list() {
+        Ok(domains) => BTreeMap::from_iter(domains),
         // A host can have containers and no libvirt.
-        Err(_) if ids.is_empty() && !containers.is_empty() && !libvirt::is_installed() => {}
+        Err(_) if ids.is_empty() && !containers.is_empty() && !libvirt::is_installed() => {
+            BTreeMap::new()
+        }
         Err(why) => return Err(why),
-    }
+    };
+    ids.extend(domain_names.keys().cloned());
     let bridges = worker.system.bridges()?;
     let mut usages = Vec::new();
     for id in ids {
-        usages.push(read_usage(worker, id, &bridges)?);
+        let domain_name = domain_names.get(&id).map(String::as_str);
+        usages.push(read_usage(worker, id, domain_name, &bridges)?);
     }
     usages.extend(containers.iter().map(|record| container_usage(worker, &record.spec, &bridges)));
     Ok(usages)
@@ -60,7 +64,12 @@ fn container_usage(worker: &Worker, spec: &ContainerSpec, bridges: &[HostBridge]
     usage
 }
 
-fn read_usage(worker: &Worker, id: VmId, bridges: &[HostBridge]) -> Result<VmUsage> {
+fn read_usage(
+    worker: &Worker,
+    id: VmId,
+    domain_name: Option<&str>,
+    bridges: &[HostBridge],
+) -> Result<VmUsage> {
     let mut usage = VmUsage { id: Some(id.clone()), ..VmUsage::default() };
     let mut nics = Vec::new();
     let spec = worker.state.read_spec(&id)?;
@@ -71,9 +80,12 @@ fn read_usage(worker: &Worker, id: VmId, bridges: &[HostBridge]) -> Result<VmUsa
     }
 
     // A running VM keeps the bridges with which it was started.
-    let state = worker.hypervisor.state(&id)?;
-    for xml in state.iter().flat_map(|state| state.live_xml.iter().chain([&state.xml])) {
-        let domain = Domain::parse(xml)?;
+    let managed_name = domain_name.filter(|_| spec.is_some());
+    let domains = match managed_name.and_then(|name| stored_domains(worker, name)) {
+        Some(domains) => domains,
+        None => query_domains(worker, &id)?,
+    };
+    for domain in domains {
         nics.extend(domain.ports.into_iter().map(|port| port.nic));
         if spec.is_none() {
             usage.name = domain.name;
@@ -92,6 +104,23 @@ fn read_usage(worker: &Worker, id: VmId, bridges: &[HostBridge]) -> Result<VmUsa
         }
     }
     Ok(usage)
+}
+
+/// Parses libvirt's files of a domain, in which a volume of a pool has no path. Returns `None` if
+/// libvirt has to be asked.
+fn stored_domains(worker: &Worker, name: &str) -> Option<Vec<Domain>> {
+    let mut domains = Vec::new();
+    for file in worker.hypervisor.stored_xml(name)? {
+        let end = file.rfind("</domain>")? + "</domain>".len();
+        let xml = file.get(file.find("<domain ")?..end)?;
+        domains.push(Domain::parse(xml).ok()?);
+    }
+    Some(domains)
+}
+
+fn query_domains(worker: &Worker, id: &VmId) -> Result<Vec<Domain>> {
+    let Some(state) = worker.hypervisor.state(id)? else { return Ok(Vec::new()) };
+    state.live_xml.iter().chain([&state.xml]).map(|xml| Domain::parse(xml)).collect()
 }
 
 fn spec_volumes(worker: &Worker, spec: &VmSpec) -> Vec<VolumeUsage> {
