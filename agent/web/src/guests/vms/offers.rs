@@ -48,11 +48,16 @@ impl ImageOffers {
         let usable = usable_storages(view, node).await;
         let storages: Vec<String> = usable.iter().map(|storage| storage.id.clone()).collect();
 
-        let mut listings = Vec::new();
-        for batch in storages.chunks(LISTINGS_MAX) {
-            let requests = batch.iter().map(|storage| list_images(view, node, storage));
-            listings.extend(join_all(requests).await);
-        }
+        let own_listings = async {
+            let mut listings = Vec::new();
+            for batch in storages.chunks(LISTINGS_MAX) {
+                let requests = batch.iter().map(|storage| list_images(view, node, storage));
+                listings.extend(join_all(requests).await);
+            }
+            listings
+        };
+        let (listings, to_copy) =
+            tokio::join!(own_listings, list_images_to_copy(view, node, &usable));
 
         let mut offers = Self::default();
         for (storage, listing) in storages.iter().zip(listings) {
@@ -61,7 +66,9 @@ impl ImageOffers {
                 Err(message) => offers.problems.push(message),
             }
         }
-        offers.add_images_to_copy(view, node, kind, &usable).await;
+        for list in to_copy {
+            offers.add_usable_images(&list.location.storage, list.for_kind(kind));
+        }
         let may_download = storages.iter().any(|id| may_add_images(view, id));
         if may_download {
             for entry in entries_for(kind) {
@@ -73,28 +80,6 @@ impl ImageOffers {
         }
         offers.storage_links = render_storage_links(view, node, &storages);
         offers
-    }
-
-    /// Adds the images that the node would copy from others. Only the first few of those are asked.
-    async fn add_images_to_copy(
-        &mut self,
-        view: &View,
-        node: &str,
-        kind: Kind,
-        storages: &[ImageStorage],
-    ) {
-        let mut requests = Vec::new();
-        for storage in storages {
-            if !storage.shared && may_add_images(view, &storage.id) {
-                let others = storage.nodes.iter().filter(|other| *other != node);
-                requests.extend(others.map(|other| list_images(view, other, &storage.id)));
-            }
-        }
-        requests.truncate(OTHER_NODES_MAX);
-        // Another node's problem is no reason for a warning on this node's form.
-        for list in join_all(requests).await.into_iter().flatten() {
-            self.add_usable_images(&list.location.storage, list.for_kind(kind));
-        }
     }
 
     fn add_usable_images(&mut self, storage: &str, images: &[Image]) {
@@ -164,6 +149,20 @@ pub(super) async fn nodes_with_images(view: &View, nodes: &[&str], kind: Kind) -
         }
     }
     found
+}
+
+/// Lists the images that the node would copy from others. Only the first few of those are asked.
+async fn list_images_to_copy(view: &View, node: &str, storages: &[ImageStorage]) -> Vec<ImageList> {
+    let mut requests = Vec::new();
+    for storage in storages {
+        if !storage.shared && may_add_images(view, &storage.id) {
+            let others = storage.nodes.iter().filter(|other| *other != node);
+            requests.extend(others.map(|other| list_images(view, other, &storage.id)));
+        }
+    }
+    requests.truncate(OTHER_NODES_MAX);
+    // Another node's problem is no reason for a warning on this node's form.
+    join_all(requests).await.into_iter().flatten().collect()
 }
 
 /// Lists the images on one storage. The error is a message for the user.

@@ -67,7 +67,8 @@ async fn load_page(page: &VmView, entries: &Entries, error: Option<&EntryError>)
         vm: Some(vm.id.to_string()),
         all_nodes: true,
     };
-    let mut list = view.call(request).await;
+    let (mut list, not_set_up) =
+        tokio::join!(view.call(request), notice_for_node(view, Need::Backups, &guest.node_id));
     let mut entries = entries.clone();
     if let Ok(VmBackupList { backups, .. }) = &mut list {
         // Newest first. The node sorts by the VM's name, which may have changed between backups.
@@ -85,7 +86,6 @@ async fn load_page(page: &VmView, entries: &Entries, error: Option<&EntryError>)
         propose_place(view, &other_nodes, &mut entries);
     }
 
-    let not_set_up = notice_for_node(view, Need::Backups, &guest.node_id).await;
     // Other nodes can have backups of this VM.
     let has_backups = list.as_ref().is_ok_and(|list| !list.backups.is_empty());
 

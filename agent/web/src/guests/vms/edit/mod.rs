@@ -96,15 +96,18 @@ async fn load_form(
     error: Option<&EntryError>,
 ) -> Response {
     let VmView { view, guest, vm } = page;
-    let host = match page.fetch_host().await {
+    let images = async {
+        match kind {
+            EditKind::Cdrom | EditKind::AddCd | EditKind::SetCd(_) => {
+                ImageOffers::load(view, &guest.node, guest.kind).await
+            }
+            _ => ImageOffers::default(),
+        }
+    };
+    let (host, images) = tokio::join!(page.fetch_host(), images);
+    let host = match host {
         Ok(host) => host,
         Err(load_error) => return view.render_error_page(error_to_show(error, &load_error)),
-    };
-    let images = match kind {
-        EditKind::Cdrom | EditKind::AddCd | EditKind::SetCd(_) => {
-            ImageOffers::load(view, &guest.node, guest.kind).await
-        }
-        _ => ImageOffers::default(),
     };
     let devices = match kind {
         EditKind::AddDevice => match fetch_offers(page).await {
