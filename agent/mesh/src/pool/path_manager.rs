@@ -101,6 +101,11 @@ impl Pool {
     }
 
     fn path_action(&self, state: &PoolState, peer: &Peer) -> PathAction {
+        // Another task is about to remove the peer. Every wait of a failover would end at once, so
+        // the path manager would keep that task, and all others, from running.
+        if peer.connection.close_reason().is_some() {
+            return PathAction::Nothing;
+        }
         state.routes.path_action(
             peer.id,
             peer.path_condition(),

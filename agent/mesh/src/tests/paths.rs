@@ -36,6 +36,24 @@ async fn traffic_fails_over_and_returns_to_the_best_address() {
     wait_until("the others are closed", || open(&a) == 1 && open(&b) == 1).await;
 }
 
+/// The path manager runs before the task that removes the peer. If it tried to rescue the closed
+/// connection, it would never yield the agent's only thread.
+#[tokio::test(start_paused = true)]
+async fn connection_that_closes_as_it_becomes_suspect_is_removed() {
+    let (_network, [a, b]) = start_members();
+    a.connect_to(&b).await;
+    let peer = a.mesh.pool.peer(b.id).unwrap();
+    // As on an overloaded host, a failover has to wait for its turn.
+    a.mesh.pool.failovers.forget_permits(usize::MAX);
+
+    peer.ack_state.mark_suspect(peer.ack_state.ack_count());
+    a.mesh.pool.check_path(b.id);
+    peer.close(CloseCode::Done, "test");
+
+    let is_removed = || a.mesh.pool.peer(b.id).is_none_or(|now| !Arc::ptr_eq(&now, &peer));
+    wait_until("the connection is removed", is_removed).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn connection_upgrades_to_the_best_address() {
     let (network, [a]) = start_members();
