@@ -90,6 +90,27 @@ fn each_operation_names_what_it_affects_and_can_be_undone() {
     prints(host, "peerage restore /srv/settings --yes", "lack it: pve-1/idle;");
 }
 
+#[test]
+fn usage_has_the_bridges_that_only_libvirt_knows() {
+    let Some(site) = backup_site(1) else { return };
+    let host = &site[0];
+    drop(start_counter(host, "pve-1/busy", "nas1", ""));
+    run(
+        host,
+        "ip link add name br-live type bridge; ip link add name br-next type bridge
+        virsh attach-interface busy bridge br-live --model virtio --live
+        virsh attach-interface busy bridge br-next --model virtio --config",
+    );
+    let listed = || {
+        let usage = host.client().get("hosts/pve-1/vm-usage").unwrap().to_string();
+        ["br-live", "br-next"].map(|bridge| usage.contains(bridge))
+    };
+    assert_eq!(listed(), [true, true]);
+
+    run(host, "virsh destroy busy");
+    assert_eq!(listed(), [false, true]);
+}
+
 /// Adds the stopped VM, the tags, the grants, the job, and the files that the operations read.
 fn prepare(host: &Host) {
     run(
