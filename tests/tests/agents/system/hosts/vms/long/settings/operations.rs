@@ -98,7 +98,8 @@ fn usage_has_the_bridges_that_only_libvirt_knows() {
     run(
         host,
         "ip link add name br-live type bridge; ip link add name br-next type bridge
-        virsh attach-interface busy bridge br-live --model virtio --live
+        virsh dumpxml busy | sed -n '/<interface/,/<.interface/{s/backend/br-live/;p}' >/srv/nic.xml
+        virsh update-device busy /srv/nic.xml --live
         virsh attach-interface busy bridge br-next --model virtio --config",
     );
     let listed = || {
