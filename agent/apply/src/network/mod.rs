@@ -176,9 +176,12 @@ impl NetworkConsumer {
         loop {
             let check_at = next_at.min(Instant::now() + DRIFT_INTERVAL);
             if timeout_at(check_at, self.claims_changed.notified()).await.is_ok() {
-                let me = context.membership.me.to_string();
-                let claims = query_replica(&context.membership, read_claims).await;
-                if has_lost_claim(&me, &claims.unwrap_or_default()) {
+                let membership = &context.membership;
+                let mut claims = query_replica(membership, read_claims).await.unwrap_or_default();
+                // The record of a removed member stays, and its addresses are free.
+                let roster = membership.roster();
+                claims.retain(|node, _| node.parse().is_ok_and(|id| roster.is_current(&id)));
+                if has_lost_claim(&membership.me.to_string(), &claims) {
                     return;
                 }
             }
