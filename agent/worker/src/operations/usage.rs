@@ -109,13 +109,12 @@ fn read_usage(
 /// Parses libvirt's files of a domain, in which a volume of a pool has no path. Returns `None` if
 /// libvirt has to be asked.
 fn stored_domains(worker: &Worker, name: &str) -> Option<Vec<Domain>> {
-    let mut domains = Vec::new();
-    for file in worker.hypervisor.stored_xml(name)? {
-        let end = file.rfind("</domain>")? + "</domain>".len();
-        let xml = file.get(file.find("<domain ")?..end)?;
-        domains.push(Domain::parse(xml).ok()?);
-    }
-    Some(domains)
+    worker.hypervisor.stored_xml(name)?.iter().map(|file| parse_stored(file)).collect()
+}
+
+fn parse_stored(file: &str) -> Option<Domain> {
+    let end = file.rfind("</domain>")? + "</domain>".len();
+    Domain::parse(file.get(file.find("<domain ")?..end)?).ok()
 }
 
 fn query_domains(worker: &Worker, id: &VmId) -> Result<Vec<Domain>> {
@@ -166,5 +165,21 @@ pub(crate) fn volume_usage(worker: &Worker, volume: &Volume) -> VolumeUsage {
             path: Some(volume.path()),
             ..VolumeUsage::default()
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn domain_is_found_in_a_definition_and_in_a_status() {
+        let domain = "<domain type='kvm'><name>web</name></domain>";
+        let definition = format!("<!-- Use virsh edit. -->\n{domain}\n");
+        let status = format!("<domstatus state='running'><monitor/>{domain}</domstatus>");
+        for file in [definition, status] {
+            assert_eq!(parse_stored(&file).unwrap().name, "web");
+        }
+        assert!(parse_stored("<domstatus state='running'><domain type='kvm'>").is_none());
     }
 }
