@@ -17,21 +17,16 @@ use peerage_tests::binary::workspace_root;
 type Section = (&'static str, &'static str);
 
 /// The sections that need the machine for themselves.
-const EXCLUSIVE: [Section; 5] = [
-    ("serf", "compare_serf --nodes 10,32,64 --rows join,cold,message,goodbye,kill --runs 5"),
+const EXCLUSIVE: [Section; 3] = [
+    ("serf", "compare_serf --nodes 10,64 --rows join,cold,message,goodbye,kill --runs 5"),
     ("etcd", "compare_etcd --nodes 3,10 --rows one,sustained --runs 3"),
     ("simulated", "scale --simulated 100,1000,3000"),
-    ("joins", "scale --joins 150"),
-    ("large", "scale --nodes 300"),
 ];
 
 /// The sections that mostly wait. The lists run at the same time.
 const CONCURRENT: [&[Section]; 2] = [
     &[("wan", "compare_serf --wan --runs 3 --loss-seconds 600")],
-    &[
-        ("serf-idle", "compare_serf --nodes 32 --rows idle,cable --runs 3"),
-        ("settle", "bench --nodes 64 --rows settle"),
-    ],
+    &[("serf-idle", "compare_serf --nodes 32 --rows idle,cable --runs 3")],
 ];
 
 /// The sections in the chart, with the text that follows each of their headings.
