@@ -15,7 +15,7 @@ use peerage_cluster::roster::{self, MembershipState, Roster};
 use peerage_crdt::pipeline::{AcceptedWrite, PipelineAction, PostCommit, WritePipeline};
 use peerage_crdt::sync::ProvenVector;
 use peerage_crdt::{
-    Actor, Commit, Dot, Edit, GcCertificate, Path, Replica, SignedChange, WriteError,
+    Actor, Commit, Dot, Edit, GcCertificate, Path, Replica, SignedChange, WriteError, Writer,
 };
 use peerage_types::id::NodeId;
 use peerage_types::time::Now;
@@ -226,14 +226,14 @@ impl Process {
         Some(self.replica().document(path)?.history().last()?.0.dot)
     }
 
-    /// Simulates a local read of the documents at `paths`. Only this node's own changes are
-    /// reported, because changes from other nodes are allowed to be visible before they are stored
-    /// here.
+    /// Simulates a local read of the documents at `paths`. Only this writer's changes are reported,
+    /// because received ones may be visible before they are stored here. Those include the changes
+    /// of an earlier incarnation that this node's disk has lost.
     fn simulate_read(&mut self, paths: &[Path], effects: &mut Vec<Effect>) {
-        let me = self.replica().node_id();
+        let me = Writer { node: self.replica().node_id(), incarnation: self.incarnation };
         let documents = paths.iter().filter_map(|path| self.replica().document(path));
         let visible_dots = documents.flat_map(|document| document.fields()).map(|(_, _, c)| c.dot);
-        let visible_dots: Vec<Dot> = visible_dots.filter(|dot| dot.writer.node == me).collect();
+        let visible_dots: Vec<Dot> = visible_dots.filter(|dot| dot.writer == me).collect();
         if self.bug == Some(InjectedBug::ShowsBeforeCommit) {
             effects.push(Effect::Show(visible_dots));
         } else if let Some(DeferredAction::Show(visible_dots)) =
