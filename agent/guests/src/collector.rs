@@ -415,24 +415,38 @@ impl CollectorTask {
         } else {
             InventoryStage::Starting
         };
-        if stage > before.stage {
-            self.local_guests.send_modify(|local| local.stage = stage);
+        let stage = stage.max(before.stage);
+        let mut with_unreported = None;
+        if stage != InventoryStage::Complete {
+            with_unreported = self.collector.with_unreported(&inventory).map(Arc::new);
         }
         self.save_units();
-        if inventory == *before.inventory {
+
+        let has_changed = inventory != *before.inventory;
+        let has_view_changed = has_changed || with_unreported != before.with_unreported;
+        if !has_view_changed && stage == before.stage {
             return;
         }
+        if has_changed {
+            self.history.record_changes(&before.inventory, &inventory);
+            self.update_notice(&inventory);
+        }
 
-        self.history.record_changes(&before.inventory, &inventory);
-        self.update_notice(&inventory);
-        let has_engines = !inventory.sources.is_empty() || !before.inventory.sources.is_empty();
+        let has_engines = !inventory.sources.is_empty()
+            || !before.inventory.sources.is_empty()
+            || before.with_unreported.is_some();
+        // One update, so that a task that waits for the stage finds the guests of that stage.
         self.local_guests.send_modify(|local| {
-            local.before = Some((local.summary.digest, local.inventory.clone()));
-            local.loads = self.samples.loads(&inventory);
-            local.summary = inventory.summary();
-            local.inventory = Arc::new(inventory);
+            local.stage = stage;
+            local.with_unreported = with_unreported;
+            if has_changed {
+                local.before = Some((local.summary.digest, local.inventory.clone()));
+                local.loads = self.samples.loads(&inventory);
+                local.summary = inventory.summary();
+                local.inventory = Arc::new(inventory);
+            }
         });
-        if has_engines {
+        if has_view_changed && has_engines {
             self.change_count.send_modify(|count| *count += 1);
         }
     }

@@ -191,7 +191,7 @@ impl Guests {
             .remote_inventories()
             .map(|remote| remote.cached_inventories(nodes))
             .unwrap_or_default();
-        let LocalGuests { inventory, loads, .. } = self.local_guests.borrow().clone();
+        let LocalGuests { inventory, loads, .. } = self.local_guests.borrow().shown();
         guests.insert(self.node.id(), NodeGuests { inventory, loads, age: None });
         guests
     }

@@ -30,6 +30,8 @@ pub(super) struct LocalGuests {
     /// The discovered engines.
     pub(super) sites: Arc<[EngineSite]>,
     pub(super) stage: InventoryStage,
+    /// A partial inventory, completed with the last known guests of the engines that it lacks.
+    pub(super) with_unreported: Option<Arc<Inventory>>,
 }
 
 /// How completely the engines have reported since the agent started.
@@ -46,6 +48,18 @@ pub(super) enum InventoryStage {
 }
 
 impl LocalGuests {
+    /// Returns the snapshot for clients and other nodes, from which no guest vanishes when the agent
+    /// restarts. This node's own tasks act only on the guests that an engine has reported.
+    pub(super) fn shown(&self) -> Self {
+        let Some(inventory) = self.with_unreported.clone() else { return self.clone() };
+        let loads = inventory.guests.iter().map(|guest| self.load_of(guest).unwrap_or_default());
+        Self { loads: loads.collect(), summary: inventory.summary(), inventory, ..self.clone() }
+    }
+
+    fn load_of(&self, guest: &Guest) -> Option<Load> {
+        self.loads.get(self.inventory.position(guest.engine, guest.key())?).copied()
+    }
+
     /// Returns the digest of the inventory, once every engine has reported.
     pub(super) fn complete_digest(&self) -> Option<u64> {
         (self.stage == InventoryStage::Complete).then_some(self.summary.digest)

@@ -128,13 +128,14 @@ async fn poll_inventory(
     sample: u64,
     is_long_poll: bool,
 ) -> GuestRpcResponse {
-    let initial = LocalGuests::wait_ready(&local_guests).await;
+    let initial = LocalGuests::wait_ready(&local_guests).await.shown();
     if is_long_poll {
-        let change = local_guests
-            .wait_for(|local| Some(local.summary.digest) != digest || local.sample != sample);
+        let change = local_guests.wait_for(|local| {
+            Some(local.shown().summary.digest) != digest || local.sample != sample
+        });
         let _ = timeout(LONG_POLL_TIMEOUT, change).await;
     }
-    let current = local_guests.borrow().clone();
+    let current = local_guests.borrow().shown();
     // A delta needs the inventory that the peer has: that at the poll's start, or its predecessor.
     let mut bases = [(initial.summary.digest, initial.inventory)].into_iter().chain(initial.before);
     let update = if Some(current.summary.digest) == digest {

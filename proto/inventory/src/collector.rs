@@ -193,6 +193,35 @@ impl GuestCollector {
         Inventory { guests, sources, ..Inventory::default() }.bounded()
     }
 
+    /// Returns `inventory` with the previous run's guests of the engines that have not reported yet,
+    /// or `None` if there are no such guests. Those that ran have an unknown state, since the host may
+    /// have rebooted.
+    pub fn with_unreported(&self, inventory: &Inventory) -> Option<Inventory> {
+        if self.previous_run_guests.is_empty() {
+            return None;
+        }
+
+        let mut inventory = inventory.clone();
+        for (guest, known_ms) in &self.previous_run_guests {
+            if inventory.status(guest.source()).is_none() {
+                inventory.sources.push(SourceStatus {
+                    source: guest.source(),
+                    health: Health::Slow,
+                    why: "it has not listed its guests since the agent started".to_owned(),
+                    known_ms: Some(*known_ms),
+                    running: None,
+                });
+            }
+            let mut guest = guest.clone();
+            if !guest.state.is_off() {
+                guest.state = State::Unknown;
+                guest.word = "listed".to_owned();
+            }
+            inventory.guests.push(guest);
+        }
+        Some(inventory.bounded())
+    }
+
     /// Returns all guests. Rootless containers and unmanaged QEMU processes come last, so that they
     /// are dropped first if the inventory is too large. Any local user can create them.
     fn guests_by_priority(&self) -> Vec<&Guest> {

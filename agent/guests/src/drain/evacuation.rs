@@ -275,6 +275,8 @@ impl Evacuation<'_> {
         for host in hosts {
             self.guests.refresh(*host);
         }
+        // Until then, this node shows the guests that it had before it restarted.
+        self.guests.wait_for_inventory().await;
         let reports = self.guests.fetch_guests(hosts).await;
         let holders: Vec<NodeId> = reports
             .iter()

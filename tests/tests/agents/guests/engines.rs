@@ -149,6 +149,21 @@ fn cached_guests_are_shown_if_the_engine_is_down_at_start() {
 }
 
 #[test]
+fn guests_stay_listed_until_their_engine_answers_after_a_restart() {
+    let dockerd = Dockerd::with_containers(&["web"]);
+    let mut agent = standalone_agent(&dockerd);
+    wait_for_guest(&agent, "web", Value::is_object);
+    agent.stop();
+    dockerd.set_mode(DockerdMode::Hung);
+
+    agent.restart();
+
+    assert_eq!(guest_names(&list_guests(&agent, "")), ["web"]);
+    dockerd.set_mode(DockerdMode::Healthy);
+    wait_for_guest(&agent, "web", |web| web["state"] == "running" && web["age_s"].is_null());
+}
+
+#[test]
 fn ambiguous_guest_name_is_refused_with_both_full_names() {
     let (dockerd, lxc) = (Dockerd::with_containers(&["web"]), tempfile::tempdir().unwrap());
     fs::create_dir(lxc.path().join("web")).unwrap();

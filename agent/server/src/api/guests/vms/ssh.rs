@@ -31,11 +31,10 @@ impl Serve<GetVmSsh> for Agent {
         }
 
         let key = GuestKey { engine: request.uuid.engine(), key: request.uuid.to_string() };
-        // An agent that has just started must first list its guests. The result has this
-        // node's list even if no other node is named.
-        let mut lists = self.guests.fetch_guests(&[]).await;
-        let list = lists.remove(&self.node.id());
-        let Some(guest) = list.as_ref().and_then(|list| list.inventory.guest(&key)) else {
+        // An agent that has just started must first list its guests.
+        self.guests.wait_for_inventory().await;
+        let inventory = self.guests.inventory();
+        let Some(guest) = inventory.guest(&key) else {
             return Err(unknown_guest_error(&key, &self.node.name()));
         };
 
