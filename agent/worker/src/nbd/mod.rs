@@ -7,10 +7,10 @@
 //! After it, each request has an ID (its *cookie*), and is answered in one or more *chunks*. A
 //! *metadata context* is one kind of block status: which ranges are zero, or which have changed.
 
+mod reads;
 mod runs;
 mod writer;
 
-use std::collections::BTreeSet;
 use std::io::{self, Read as _, Write as _};
 use std::ops::Range;
 use std::os::unix::net::UnixStream;
@@ -79,6 +79,7 @@ pub(crate) struct NbdClient {
     stream: UnixStream,
     pub(crate) size: u64,
     contexts: ContextIds,
+    next_read_cookie: u64,
 }
 
 /// The IDs that the server has assigned to the metadata contexts.
@@ -152,7 +153,8 @@ impl NbdClient {
         allocation: Option<&str>,
         bitmap: Option<&str>,
     ) -> io::Result<Self> {
-        let mut client = Self { stream, size: 0, contexts: ContextIds::default() };
+        let mut client =
+            Self { stream, size: 0, contexts: ContextIds::default(), next_read_cookie: 0 };
         let greeting = client.receive(GREETING_BYTES)?;
         // The greeting is `NBDMAGIC`, the option magic, and two bytes of flags.
         require(greeting[8..16] == *OPTION_MAGIC)?;
@@ -253,57 +255,6 @@ impl NbdClient {
         }
         let has_bitmap = self.contexts.bitmap.is_some();
         Ok(BlockStatus { has_data, is_dirty: if has_bitmap { Some(is_dirty) } else { None } })
-    }
-
-    /// Requests all ranges at once, and stores their contents back to back in `buffer`.
-    pub(crate) fn read(&mut self, ranges: &[Range<u64>], mut buffer: &mut [u8]) -> io::Result<()> {
-        // Replies can come in any order. The cookie of a request is its index in `ranges`, and in
-        // `unfilled`, which holds its part of the buffer until the reply takes it.
-        let mut requests = Vec::new();
-        let mut unfilled = Vec::new();
-        for (index, range) in ranges.iter().enumerate() {
-            requests.extend(encode_request(CMD_READ, index as u64, range.clone()));
-            let length = (range.end - range.start) as usize;
-            unfilled.push(buffer.split_off_mut(..length));
-        }
-        self.stream.write_all(&requests)?;
-
-        // A request can still fail after its data, so each needs a last chunk of its own.
-        let mut pending: BTreeSet<u64> = (0..ranges.len() as u64).collect();
-        while !pending.is_empty() {
-            let chunk = self.next_chunk()?;
-            require(pending.contains(&chunk.cookie))?;
-            if chunk.is_last {
-                pending.remove(&chunk.cookie);
-            }
-            if chunk.is_last && chunk.kind == CHUNK_NONE && chunk.length == 0 {
-                continue;
-            }
-            let index = chunk.cookie as usize;
-            let part = unfilled[index].take().ok_or_else(invalid)?;
-            self.receive_content(&chunk, ranges[index].start, part)?;
-        }
-        require(unfilled.iter().all(Option::is_none))
-    }
-
-    /// Fills `part` from a chunk of data or a hole, which must start at `offset` and fit exactly.
-    fn receive_content(&mut self, chunk: &Chunk, offset: u64, part: &mut [u8]) -> io::Result<()> {
-        let chunk_offset = decode_number(&self.receive(OFFSET_BYTES)?);
-        require(chunk_offset == offset)?;
-        match chunk.kind {
-            CHUNK_DATA => {
-                require(chunk.length == OFFSET_BYTES + part.len() as u64)?;
-                self.stream.read_exact(part)
-            }
-            CHUNK_HOLE => {
-                require(chunk.length == OFFSET_BYTES + HOLE_SIZE_BYTES)?;
-                let hole_size = decode_number(&self.receive(HOLE_SIZE_BYTES)?);
-                require(hole_size == part.len() as u64)?;
-                part.fill(0);
-                Ok(())
-            }
-            _ => Err(invalid()),
-        }
     }
 
     /// Ends the session, as QEMU logs an error otherwise.

@@ -13,9 +13,11 @@ use peerage_guest::vm::{VmError, VmErrorKind};
 use peerage_vm::Result;
 use peerage_vm::backup::CLUSTER_BYTES;
 
+use super::reads::ReadBuffer;
 use super::{ClusterState, NbdClient};
 
-const BUFFERS: usize = 3;
+/// Two are being filled. The others let the reads go on while the caller syncs its target.
+const BUFFERS: usize = 5;
 
 /// How many clusters a buffer holds. They span two objects of RBD, which Ceph reads in parallel.
 const BUFFER_CLUSTERS: usize = 128;
@@ -31,7 +33,7 @@ struct Batch {
     offset: u64,
     states: Vec<ClusterState>,
     /// The contents of only those clusters whose state is `Data`, back to back.
-    buffer: Vec<u8>,
+    buffer: ReadBuffer,
 }
 
 /// What a cluster of a batch turns out to contain.
@@ -72,7 +74,7 @@ pub(crate) fn for_each_run(
     for batch in batches {
         visit_batch(&batch, &mut visit)?;
         // This fails only if the reader has ended, and its result is checked below.
-        let _ = buffer_sender.send(batch.buffer);
+        let _ = buffer_sender.send(batch.buffer.bytes);
     }
     reader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).map_err(read_error)
 }
@@ -82,7 +84,7 @@ fn visit_batch(
     visit: &mut impl FnMut(Range<u64>, Run<'_>) -> Result<()>,
 ) -> Result<()> {
     let mut offset = batch.offset;
-    let mut buffer = batch.buffer.as_slice();
+    let mut buffer = batch.buffer.bytes.as_slice();
     for clusters in classify_clusters(batch).chunk_by(PartialEq::eq) {
         let length = clusters.len() * CLUSTER_BYTES;
         let run = match clusters[0] {
@@ -101,7 +103,7 @@ fn visit_batch(
 
 /// Returns what each cluster of a batch contains.
 fn classify_clusters(batch: &Batch) -> Vec<ClusterContent> {
-    let mut read_clusters = batch.buffer.chunks(CLUSTER_BYTES);
+    let mut read_clusters = batch.buffer.bytes.chunks(CLUSTER_BYTES);
     let mut contents = Vec::with_capacity(batch.states.len());
     for state in &batch.states {
         let content = match state {
@@ -136,23 +138,45 @@ fn read_batches(
     let mut offset = 0;
     while offset < client.size {
         let queried_states = client.states(offset, STATUS_CLUSTERS)?;
+        let mut previous = None;
         for states in split_into_batches(&queried_states) {
-            let mut buffer = buffers.recv().map_err(io::Error::other)?;
-            let ranges = data_ranges(offset, states, client.size);
-            client.read(&ranges, &mut buffer)?;
+            let mut buffer = match buffers.try_recv() {
+                Ok(buffer) => buffer,
+                Err(_) => {
+                    // The wait is long if the target hangs. QEMU blocks its VM in a drain until it has
+                    // sent all replies, so none may be outstanding.
+                    finish_batch(&mut client, previous.take(), None, batch_sender)?;
+                    buffers.recv().map_err(io::Error::other)?
+                }
+            };
 
             // The disk can end within its last cluster, which is then padded with zeros.
+            let ranges = data_ranges(offset, states, client.size);
             let length =
                 ranges.iter().map(|range| (range.end - range.start) as usize).sum::<usize>();
             buffer[length..length.next_multiple_of(CLUSTER_BYTES)].fill(0);
 
-            let batch = Batch { offset, states: states.to_vec(), buffer };
-            batch_sender.send(batch).map_err(io::Error::other)?;
+            let mut buffer = client.start_read(&ranges, buffer)?;
+            finish_batch(&mut client, previous, Some(&mut buffer), batch_sender)?;
+            previous = Some(Batch { offset, states: states.to_vec(), buffer });
             offset += (states.len() * CLUSTER_BYTES) as u64;
         }
+        finish_batch(&mut client, previous, None, batch_sender)?;
     }
     client.close();
     Ok(())
+}
+
+/// Receives the rest of a batch, and sends it. `next` is the buffer that was requested after it.
+fn finish_batch(
+    client: &mut NbdClient,
+    batch: Option<Batch>,
+    next: Option<&mut ReadBuffer>,
+    batch_sender: &SyncSender<Batch>,
+) -> io::Result<()> {
+    let Some(mut batch) = batch else { return Ok(()) };
+    client.finish_read(&mut batch.buffer, next)?;
+    batch_sender.send(batch).map_err(io::Error::other)
 }
 
 /// Splits the clusters into batches whose data fits into one buffer. Only the clusters in the state

@@ -143,11 +143,9 @@ fn connect(bitmap: Option<&str>, replies: &[Vec<u8>]) -> (NbdClient, UnixStream)
 }
 
 /// Reads four bytes at 100 and two at 200, which get the cookies 0 and 1.
-fn read(replies: &[Vec<u8>]) -> io::Result<[u8; 8]> {
+fn read(replies: &[Vec<u8>]) -> io::Result<Vec<u8>> {
     let (mut client, _server) = connect(None, replies);
-    let mut buffer = *b"........";
-    client.read(&[100..104, 200..202], &mut buffer)?;
-    Ok(buffer)
+    client.read(&[100..104, 200..202], b"........".to_vec())
 }
 
 /// Asks for the states of the first four clusters.
@@ -172,7 +170,7 @@ fn requests_are_encoded_as_specified() {
     let (mut client, mut server) = connect(BITMAP, &replies);
     assert_eq!(client.size, EXPORT_BYTES);
     client.states(LAST_CLUSTER_AT, 4).unwrap();
-    client.read(&[1..3, LAST_CLUSTER_AT..LAST_CLUSTER_AT + 1], &mut [0; 3]).unwrap();
+    client.read(&[1..3, LAST_CLUSTER_AT..LAST_CLUSTER_AT + 1], vec![0; 3]).unwrap();
     client.close();
 
     let mut expected = b"\0\0\0\x01\
@@ -234,7 +232,7 @@ fn session_that_ends_at_any_byte_fails() {
     let run = |script: &[u8]| {
         let (mut client, _server) = open(None, script)?;
         client.states(0, 1)?;
-        client.read(&[0..2, 2..4], &mut [0; 4])
+        client.read(&[0..2, 2..4], vec![0; 4])
     };
 
     run(&script).unwrap();
@@ -253,6 +251,24 @@ fn read_accepts_data_and_holes_in_any_order() {
     assert_eq!(&read(&reversed).unwrap(), b"abcdef..");
     let interleaved = [hole(MORE, 0, 100, 4), data(MORE, 1, 200, b"ef"), end(1), end(0)];
     assert_eq!(&read(&interleaved).unwrap(), b"\0\0\0\0ef..");
+}
+
+#[test]
+fn replies_for_the_next_buffer_may_come_first() {
+    let replies = [
+        data(DONE, 3, 6, b"gh"),
+        data(DONE, 1, 2, b"cd"),
+        data(DONE, 0, 0, b"ab"),
+        data(DONE, 2, 4, b"ef"),
+    ];
+    let (mut client, _server) = connect(None, &replies);
+    let mut first = client.start_read(&[0..2, 2..4], vec![0; 4]).unwrap();
+    let mut second = client.start_read(&[4..6, 6..8], vec![0; 4]).unwrap();
+
+    client.finish_read(&mut first, Some(&mut second)).unwrap();
+    client.finish_read(&mut second, None).unwrap();
+
+    assert_eq!([first.bytes, second.bytes], [b"abcd", b"efgh"]);
 }
 
 #[test]

@@ -297,9 +297,9 @@ impl<'w> Sink<'w> {
         }
 
         for ranges in unsaved.chunks(DATA_BYTES_MAX / CLUSTER_BYTES) {
-            let mut buffer = vec![0; ranges.len() * CLUSTER_BYTES];
+            let buffer = vec![0; ranges.len() * CLUSTER_BYTES];
             let reader = self.volume(disk)?.reader.as_mut().ok_or_else(unexpected_message)?;
-            reader.read(ranges, &mut buffer).at(&path)?;
+            let buffer = reader.read(ranges, buffer).at(&path)?;
             let log = self.log()?;
             for (range, cluster) in ranges.iter().zip(buffer.chunks(CLUSTER_BYTES)) {
                 let data = &cluster[..(range.end - range.start) as usize];
