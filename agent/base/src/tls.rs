@@ -2,11 +2,7 @@
 
 use rustls::crypto::CryptoProvider;
 
-/// Returns ring's algorithms.
-#[expect(
-    deprecated,
-    reason = "ring lacks post-quantum key exchange, but builds much faster than aws-lc"
-)]
+/// Returns the algorithms of AWS-LC. The preferred key exchange is the post-quantum X25519MLKEM768.
 pub fn crypto_provider() -> CryptoProvider {
-    rustls::crypto::ring::default_provider()
+    rustls::crypto::aws_lc_rs::default_provider()
 }

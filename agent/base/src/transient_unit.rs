@@ -23,8 +23,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, ExitStatus, Stdio};
 use std::{env, thread};
 
+use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
 use data_encoding::HEXLOWER;
-use ring::rand::{SecureRandom as _, SystemRandom};
 use rustix::net::sockopt::socket_peercred;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,

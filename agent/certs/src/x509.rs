@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
 use peerage_certs_proto::{KeyType, Leaf};
 use pem::{EncodeConfig, LineEnding, Pem};
-use rcgen::{CertificateParams, DistinguishedName, KeyPair};
-use rsa::pkcs8::EncodePrivateKey as _;
+use rcgen::{CertificateParams, DistinguishedName, KeyPair, RsaKeySize};
+use rustls::SignatureScheme;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use sha2::{Digest as _, Sha256};
@@ -20,21 +20,27 @@ use crate::CertError;
 /// Maximum number of certificates in a chain.
 const CHAIN_MAX: usize = 10;
 
+/// Maximum size of a SubjectPublicKeyInfo. It admits RSA with 4096 bits, the most that 0.4 can use.
+const PUBLIC_KEY_BYTES_MAX: usize = 560;
+
+/// A scheme for each supported type of key. P-521 is missing because Chromium rejects it.
+const SIGNATURE_SCHEMES: [SignatureScheme; 4] = [
+    SignatureScheme::RSA_PSS_SHA256,
+    SignatureScheme::ECDSA_NISTP256_SHA256,
+    SignatureScheme::ECDSA_NISTP384_SHA384,
+    SignatureScheme::ED25519,
+];
+
 /// Generates a PKCS #8 private key. An RSA key can take seconds.
 pub fn generate(kind: KeyType) -> Result<String, CertError> {
-    let bits = match kind {
-        KeyType::P256 => return generate_ecdsa(&rcgen::PKCS_ECDSA_P256_SHA256),
-        KeyType::P384 => return generate_ecdsa(&rcgen::PKCS_ECDSA_P384_SHA384),
-        KeyType::Rsa2048 => 2048,
-        KeyType::Rsa3072 => 3072,
-        KeyType::Rsa4096 => 4096,
+    let key = match kind {
+        KeyType::P256 => KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256),
+        KeyType::P384 => KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384),
+        KeyType::Rsa2048 => KeyPair::generate_rsa_for(&rcgen::PKCS_RSA_SHA256, RsaKeySize::_2048),
+        KeyType::Rsa3072 => KeyPair::generate_rsa_for(&rcgen::PKCS_RSA_SHA256, RsaKeySize::_3072),
+        KeyType::Rsa4096 => KeyPair::generate_rsa_for(&rcgen::PKCS_RSA_SHA256, RsaKeySize::_4096),
     };
-    let key = rsa::PrivateKey::new(&mut rand::rng(), bits).map_err(generation_error)?;
-    Ok(encode_pem("PRIVATE KEY", key.to_pkcs8_der().map_err(generation_error)?.as_bytes()))
-}
-
-fn generate_ecdsa(curve: &'static rcgen::SignatureAlgorithm) -> Result<String, CertError> {
-    Ok(KeyPair::generate_for(curve).map_err(generation_error)?.serialize_pem())
+    Ok(key.map_err(generation_error)?.serialize_pem())
 }
 
 /// Returns the id of a private key: the first half of the SHA-256 of its public key.
@@ -45,8 +51,11 @@ pub fn key_id(key: &str) -> Result<String, CertError> {
             "the key is not a private key in PEM format, or it is password-protected".to_owned(),
         )
     })?;
-    let key = rustls::crypto::ring::sign::any_supported_type(&der).ok();
-    let id = key.and_then(|key| Some(public_key_id(&key.public_key()?)));
+    let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&der).ok();
+    let key = key.filter(|key| key.choose_scheme(&SIGNATURE_SCHEMES).is_some());
+    let public_key = key.as_ref().and_then(|key| key.public_key());
+    let id =
+        public_key.filter(|key| key.len() <= PUBLIC_KEY_BYTES_MAX).map(|key| public_key_id(&key));
     id.ok_or_else(|| {
         CertError::InvalidKey(
             "the key is not RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519".to_owned(),
@@ -183,4 +192,19 @@ pub(super) fn encode_pem(label: &str, der: &[u8]) -> String {
 
 pub(super) fn generation_error(error: impl std::fmt::Display) -> CertError {
     CertError::Generation(format!("a key or a certificate cannot be generated: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn generated_keys_are_supported_and_p521_is_not() {
+        for kind in [KeyType::P256, KeyType::P384, KeyType::Rsa4096] {
+            assert_eq!(key_id(&generate(kind).unwrap()).unwrap().len(), 32);
+        }
+
+        let p521 = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P521_SHA512).unwrap();
+        assert!(matches!(key_id(&p521.serialize_pem()), Err(CertError::InvalidKey(_))));
+    }
 }

@@ -1,7 +1,7 @@
 //! A machine fingerprint, used to distinguish a cloned disk from a restarted host.
 
+use aws_lc_rs::hmac;
 use peerage_types::id::DataCenterId;
-use ring::hmac;
 
 /// Where systemd keeps the machine's id.
 const MACHINE_ID: &str = "/etc/machine-id";

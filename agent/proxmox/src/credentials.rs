@@ -3,6 +3,8 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::digest::{SHA256, digest};
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use data_encoding::{BASE64URL_NOPAD, HEXUPPER};
@@ -12,8 +14,6 @@ use peerage_api::access::proxmox_user_id;
 use peerage_guest::vm::import::pve_config::decode_percent;
 use peerage_server::api::Agent;
 use peerage_server::http::cookie_value;
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use ring::digest::{SHA256, digest};
 use serde_json::json;
 
 use crate::call::{Data, reply, without_nulls};

@@ -12,11 +12,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use data_encoding::HEXLOWER;
 use peerage_base::atomic_file::{Replacement, rename_durably};
 use peerage_types::id::NodeId;
 use peerage_types::identity::Keypair;
-use ring::rand::{SecureRandom, SystemRandom};
 
 use super::header::FORMAT;
 use super::{StoreError, files};

@@ -1,9 +1,8 @@
 //! SHA-256 (FIPS 180-4), which every node computes for every change.
 //!
-//! Uses `ring`, which takes 0.57 times as long as the `sha2` crate on CPUs without SHA
-//! instructions.
+//! Uses AWS-LC, whose assembly is faster than the `sha2` crate on CPUs without SHA instructions.
 
-use ring::digest::{Context, SHA256};
+use aws_lc_rs::digest::{Context, SHA256};
 
 /// Returns the SHA-256 of the concatenation of `parts`.
 pub fn sha256(parts: &[&[u8]]) -> [u8; 32] {

@@ -1,6 +1,6 @@
 //! Deterministic randomness for the simulation thread.
 //!
-//! ring (handshake keys), rand's thread generator (quinn, the agent) and the standard library's
+//! AWS-LC (handshake keys), rand's thread generator (quinn, the agent) and the standard library's
 //! hash maps all get entropy from the kernel, through libc's `getrandom` or `syscall`. This test
 //! binary overrides both functions, so that a seed determines every byte of a run. Unseeded threads
 //! still get kernel entropy, and all other system calls are passed through.
@@ -16,6 +16,11 @@ use std::slice;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use peerage_tests::sim::rng::SimRng;
+
+/// The environment of a simulation's process. It hides the processor's random numbers, RDRAND or
+/// RNDR, which AWS-LC would mix with those of the kernel.
+pub(crate) const NO_HARDWARE_RNG: [(&str, &str); 2] =
+    [("OPENSSL_ia32cap", "~0x4000000000000000"), ("OPENSSL_armcap", "~0x20000")];
 
 /// System call number of `getrandom`.
 #[cfg(target_arch = "x86_64")]

@@ -225,6 +225,7 @@ impl ChildRunReport {
         command
             .args(["--exact", "--nocapture", "--test-threads=1", CHILD_TEST])
             .env(SEED_VAR, seed.to_string())
+            .envs(entropy::NO_HARDWARE_RNG)
             .stdin(Stdio::null());
         if let Some(bug) = bug {
             command.env(BUG_VAR, format!("{bug:?}"));

@@ -1,7 +1,7 @@
 //! ACME account requests (RFC 8555, section 7.3).
 
+use aws_lc_rs::hmac;
 use data_encoding::BASE64URL_NOPAD;
-use ring::hmac;
 use serde_json::{Value, json};
 
 use super::key::build_jws;

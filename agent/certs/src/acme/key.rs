@@ -1,8 +1,8 @@
 //! ACME account keys and request signing (JWS, RFC 7515, with ES256).
 
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ES256, EcdsaKeyPair, KeyPair as _};
 use data_encoding::BASE64URL_NOPAD;
-use ring::rand::SystemRandom;
-use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ES256, EcdsaKeyPair, KeyPair as _};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
@@ -21,9 +21,8 @@ impl AccountKey {
     /// If the input is anything else.
     pub fn read(pem: &str) -> Result<Self, CertError> {
         let der = PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes()).ok();
-        let pair = der.and_then(|der| {
-            EcdsaKeyPair::from_pkcs8(&ES256, der.secret_pkcs8_der(), &SystemRandom::new()).ok()
-        });
+        let pair =
+            der.and_then(|der| EcdsaKeyPair::from_pkcs8(&ES256, der.secret_pkcs8_der()).ok());
         pair.map(Self).ok_or_else(|| {
             CertError::InvalidKey(
                 "the account key is not a P-256 key in PKCS #8 PEM format".to_owned(),

@@ -1,9 +1,9 @@
 //! OVH, following `/domain/zone` in the OVHcloud API (<https://eu.api.ovh.com/console/>). Requests
 //! are signed as in OVH's own client (<https://github.com/ovh/python-ovh>).
 
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use data_encoding::HEXLOWER;
 use peerage_types::web_request::WebRequest;
-use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use serde::Deserialize;
 use serde_json::json;
 

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
+use aws_lc_rs::{digest, hmac};
 use data_encoding::HEXLOWER;
 use peerage_types::web_request::WebRequest;
-use ring::{digest, hmac};
 use time::OffsetDateTime;
 
 /// The credentials and the scope of a signature.

@@ -63,8 +63,7 @@ fn check_key_matches_chain(key: &str, chain: &str) -> Result<(), &'static str> {
         Err(rustls::Error::InconsistentKeys(KeyMismatch)) => {
             Err("the key does not belong to the certificate")
         }
-        // Ignore other errors, because an imported key can be of a type that ring does not support,
-        // such as P-521.
+        // Ignore other errors, because a key can be of a type that rustls does not support.
         _ => Ok(()),
     }
 }

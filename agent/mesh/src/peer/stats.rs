@@ -163,7 +163,8 @@ counters! {
     duplicates,
     /// Inbound handshakes.
     handshakes_in,
-    /// Inbound handshakes rejected by a concurrency or rate limit.
+    /// Inbound handshakes rejected by a concurrency or rate limit. One that starts with two packets can
+    /// count twice.
     handshakes_shed,
     /// Peers that this node refused during the hello exchange.
     refused,

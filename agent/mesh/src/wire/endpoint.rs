@@ -12,13 +12,13 @@ use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aws_lc_rs::hmac;
 use peerage_base::resolver::Resolver;
 use peerage_types::identity::Keypair;
 use quinn::{
     AsyncUdpSocket, Endpoint, EndpointConfig, Incoming, MtuDiscoveryConfig, Runtime, ServerConfig,
     TransportConfig, VarInt,
 };
-use ring::hmac;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 
 use super::buffers::enlarge_buffers;

@@ -8,8 +8,8 @@
 
 use std::time::Duration;
 
+use aws_lc_rs::hmac;
 use quinn_proto::{ConnectionId, ConnectionIdGenerator, InvalidCid};
-use ring::hmac;
 
 /// Length of an id, the same as quinn's default. The bytes after the nonce are the tag.
 const ID_BYTES: usize = 8;

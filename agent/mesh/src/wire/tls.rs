@@ -15,6 +15,7 @@ use peerage_types::identity::Keypair;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
+use rustls::crypto::aws_lc_rs::kx_group;
 use rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{
     CertificateDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime,
@@ -59,7 +60,10 @@ impl Identity {
     /// # Errors
     /// rustls rejects the key, which cannot happen for a valid [`Keypair`].
     pub(crate) fn new(keypair: &Keypair) -> Result<Self, Error> {
-        let provider = crypto_provider();
+        // Nodes of 0.4 lack the first group. Its share also serves the second, whereas rustls's default
+        // would compute a P-384 key for each dial.
+        let kx_groups = vec![kx_group::X25519MLKEM768, kx_group::X25519];
+        let provider = CryptoProvider { kx_groups, ..crypto_provider() };
         let pkcs8 = [PKCS8_PREFIX.as_slice(), &keypair.seed()].concat();
         let key = provider.key_provider.load_private_key(PrivatePkcs8KeyDer::from(pkcs8).into())?;
         let spki = [SPKI_PREFIX.as_slice(), keypair.node_id().as_bytes()].concat();
@@ -300,5 +304,58 @@ impl ClientCertVerifier for AnyKeyVerifier {
 
     fn requires_raw_public_keys(&self) -> bool {
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::{ClientConnection, Connection, HandshakeKind, NamedGroup, ServerConnection};
+
+    use super::*;
+
+    fn identity(seed: u8) -> Identity {
+        Identity::new(&Keypair::from_seed([seed; 32])).unwrap()
+    }
+
+    /// Returns an identity with the groups that 0.4 offers, in its order.
+    fn classical_identity(seed: u8) -> Identity {
+        let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
+        let provider = Arc::new(CryptoProvider { kx_groups, ..crypto_provider() });
+        Identity { provider, ..identity(seed) }
+    }
+
+    fn transfer(from: &mut Connection, to: &mut Connection) {
+        let mut bytes = Vec::new();
+        while from.wants_write() {
+            from.write_tls(&mut bytes).unwrap();
+        }
+        to.read_tls(&mut bytes.as_slice()).unwrap();
+        to.process_new_packets().unwrap();
+    }
+
+    /// Returns the group on which the two agree in a single round trip.
+    fn negotiated_group(client: &Identity, server: &Identity) -> NamedGroup {
+        let config = Arc::new(client.tcp_client_config(server.own_id).unwrap());
+        let name = "node".try_into().unwrap();
+        let mut client = Connection::from(ClientConnection::new(config, name).unwrap());
+        let config = Arc::new(server.tcp_server_config().unwrap());
+        let mut server = Connection::from(ServerConnection::new(config).unwrap());
+
+        transfer(&mut client, &mut server);
+        transfer(&mut server, &mut client);
+
+        assert_eq!(client.handshake_kind(), Some(HandshakeKind::Full));
+        client.negotiated_key_exchange_group().unwrap().name()
+    }
+
+    #[test]
+    fn key_exchange_is_post_quantum() {
+        assert_eq!(negotiated_group(&identity(1), &identity(2)), NamedGroup::X25519MLKEM768);
+    }
+
+    #[test]
+    fn handshake_with_a_classical_peer_needs_no_retry() {
+        assert_eq!(negotiated_group(&classical_identity(1), &identity(2)), NamedGroup::X25519);
+        assert_eq!(negotiated_group(&identity(1), &classical_identity(2)), NamedGroup::X25519);
     }
 }

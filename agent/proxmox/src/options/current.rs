@@ -1,10 +1,10 @@
 //! The options that a guest has now.
 
+use aws_lc_rs::digest::{SHA256, digest};
 use data_encoding::HEXLOWER;
 use peerage_api::guests::Kind;
 use peerage_api::guests::vms::{ByteSize, DiskDetails, HardwareItem, VmDetails};
 use peerage_inventory::GuestSize;
-use ring::digest::{SHA256, digest};
 
 use super::keys::{Config, DeviceNames};
 use super::native::{assign_keys, mebibytes, render};

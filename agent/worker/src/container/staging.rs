@@ -5,6 +5,7 @@
 use std::io::{self, Write as _};
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use peerage_guest::vm::container::PROJECT;
 use peerage_guest::vm::{ByteSize, VmDetails};
 use peerage_vm::container::tar::{Entry, EntryKind, Extent, TarWriter};
@@ -12,7 +13,6 @@ use peerage_vm::container::{
     ContainerSpec, InstanceConfig, Location, Plan, RootDisk, Startability,
 };
 use peerage_vm::{Result, fail};
-use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
 use super::pools::enforces_size;

@@ -2,6 +2,7 @@
 
 use std::io::{self, Cursor, Read};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use data_encoding::HEXLOWER;
 use peerage_guest::vm::import::pve_config::CONFIG_BYTES_MAX;
 use peerage_guest::vm::import::{HEAD_BYTES, ImportOptions, ImportOrder};
@@ -11,7 +12,6 @@ use peerage_vm::archive::ArchiveError;
 use peerage_vm::container::tar::TarReader;
 use peerage_vm::container::{ForeignContainer, PCT_CONFIG, PCT_FIREWALL, setup};
 use peerage_vm::{Result, fail};
-use ring::digest::{SHA256, digest};
 
 use super::archive_reader::ArchiveReader;
 use crate::container::Containers;

@@ -4,6 +4,7 @@ use std::fs;
 use std::io::{Cursor, Read as _};
 use std::sync::mpsc::Receiver;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use data_encoding::HEXLOWER;
 use peerage_guest::vm::import::{HEAD_BYTES, ImportOptions, ImportSource, LocalVm, SourceVm};
 use peerage_guest::vm::{VmId, printable};
@@ -16,7 +17,6 @@ use peerage_vm::import::ovf::{self, OvfVm};
 use peerage_vm::import::pve::{self, PveSource};
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
-use ring::digest::{SHA256, digest};
 
 use super::archive_files;
 use super::archive_reader::{ArchiveKind, ArchiveReader};

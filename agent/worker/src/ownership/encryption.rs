@@ -6,12 +6,12 @@
 use std::fs;
 use std::path::Path;
 
+use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use peerage_base::atomic_file::Replacement;
 use peerage_guest::vm::VmId;
 use peerage_inventory::record_keys::RecordKey;
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
 use crate::error::{AtPath as _, optional};
 use crate::state::durable;

@@ -9,12 +9,12 @@
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use peerage_guest::vm::{ByteSize, ImageFormat};
 use peerage_vm::image::header::{HEADER_BYTES, backing_name, check_qcow2, l1_table};
 use peerage_vm::spec::{Base, FileRef};
 use peerage_vm::storage::DiskSource;
 use peerage_vm::{Result, fail};
-use ring::digest::{SHA256, digest};
 use rustix::fs::OFlags;
 
 use super::files;

@@ -5,12 +5,12 @@
 use std::fs::File;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 
+use aws_lc_rs::digest::{Context, SHA256};
 use data_encoding::HEXLOWER;
 use peerage_guest::vm::{ByteSize, ExpectedImage, Image, ImageName, ImageRef, StorageUse};
 use peerage_vm::image::header::inspect;
 use peerage_vm::spec::FileRef;
 use peerage_vm::{Result, fail};
-use ring::digest::{Context, SHA256};
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 

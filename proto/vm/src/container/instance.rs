@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use peerage_guest::vm::container::{MOUNT_PREFIX, NAME_KEY, STARTUP_KEY, TEMPLATE_KEY};
-use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use super::spec::{Card, ContainerSpec, Location};

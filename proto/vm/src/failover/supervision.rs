@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use peerage_guest::vm::failover::{LeaseState, WantedState};
 use peerage_guest::vm::{HandoverInput, MigrationPhase, Resolution, VmId};
-use ring::digest::{SHA256, digest};
 
 use super::lease::{Goal, LeaseView};
 use super::record::{Protection, VmSummary};

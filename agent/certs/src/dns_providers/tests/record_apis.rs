@@ -1,9 +1,9 @@
 //! Mocks of the APIs that address each record by an ID.
 
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use hyper::Response;
-use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use serde_json::{Value, json};
 
 use super::mock::{Mock, Record, Request, SECRET, START, absolute, respond, unquote};

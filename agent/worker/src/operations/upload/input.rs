@@ -3,10 +3,10 @@
 use std::io::{self, Cursor, Read};
 use std::sync::mpsc::Receiver;
 
+use aws_lc_rs::digest::{Context, SHA256, SHA512};
 use data_encoding::HEXLOWER;
 use peerage_guest::vm::{ImageImport, ImageRef};
 use peerage_vm::{Result, fail};
-use ring::digest::{Context, SHA256, SHA512};
 
 use crate::channel::frame_reader::FrameReader;
 

@@ -2,10 +2,10 @@
 
 use std::io::{Read as _, Write as _};
 
+use aws_lc_rs::digest::{Context, SHA256};
 use data_encoding::HEXLOWER;
 use peerage_guest::vm::{FileName, Image, ImageName};
 use peerage_vm::Result;
-use ring::digest::{Context, SHA256};
 use rustix::fs::OFlags;
 
 use super::input::Input;

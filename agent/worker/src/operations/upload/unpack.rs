@@ -11,13 +11,13 @@ use std::io::{self, BufReader, Read};
 use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt as _;
 
+use aws_lc_rs::digest::{Context, SHA256};
 use data_encoding::HEXLOWER;
 use landlock::{ABI, Access as _, AccessFs, Ruleset, RulesetAttr as _, RulesetError};
 use peerage_guest::vm::{ByteSize, FileName, ImageImport, ImageRef, VmError, VmErrorKind};
 use peerage_vm::image::content::{Content, Packing, identify, is_disk};
 use peerage_vm::image::header::{HEADER_BYTES, inspect};
 use peerage_vm::{Result, fail};
-use ring::digest::{Context, SHA256};
 use rustix::fs::{Advice, fadvise};
 
 use super::{check_limit, unusable};

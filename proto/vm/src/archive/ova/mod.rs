@@ -8,8 +8,8 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 
+use aws_lc_rs::digest::Digest;
 use peerage_guest::vm::{VmErrorKind, printable};
-use ring::digest::Digest;
 
 use self::members::{Chunks, Digests, Members, has_extension, is_sidecar, name_of, read_text};
 use super::clusters::ClusterSink;

@@ -1,8 +1,8 @@
 //! What must differ between containers from one image: the host name, the machine ID, the SSH host
 //! keys and the DHCP leases.
 
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use data_encoding::{BASE64, HEXLOWER};
-use ring::signature::{Ed25519KeyPair, KeyPair as _};
 
 use super::{GuestFiles, Lines, PUBLIC};
 use crate::{Result, fail};

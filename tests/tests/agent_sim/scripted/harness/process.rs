@@ -29,6 +29,7 @@ fn run_in_child() {
     let output = Command::new(env::current_exe().expect("this binary has a path"))
         .args(["--exact", "--nocapture", "--test-threads=1", test])
         .env(CHILD_VAR, "1")
+        .envs(entropy::NO_HARDWARE_RNG)
         .stdin(Stdio::null())
         .output()
         .expect("this binary runs");

@@ -1,9 +1,9 @@
 //! Validates an ID token (OpenID Connect Core 1.0, section 3.1.3.7).
 
-use data_encoding::BASE64URL_NOPAD;
-use ring::signature::{
+use aws_lc_rs::signature::{
     self, EcdsaVerificationAlgorithm, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey,
 };
+use data_encoding::BASE64URL_NOPAD;
 use serde_json::Value;
 
 use super::claims::strings;
