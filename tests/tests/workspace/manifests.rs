@@ -8,6 +8,7 @@ use toml::{Table, Value};
 /// The crates that may appear in the manifests below `proto`, besides those of the workspace. A
 /// new one must do no I/O and read no clock. Of `tar`, only the parts for streams are used.
 const IO_FREE: &[&str] = &[
+    "aws-lc-rs",
     "bytes",
     "chacha20poly1305",
     "data-encoding",
@@ -27,7 +28,6 @@ const IO_FREE: &[&str] = &[
     "percent-encoding",
     "rand",
     "regex-lite",
-    "ring",
     "rmp-serde",
     "roxmltree",
     "schemars",
