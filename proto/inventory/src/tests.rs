@@ -60,14 +60,16 @@ fn engine_hung_at_startup_uses_previous_guests() {
 }
 
 #[test]
-fn previous_guests_have_an_unknown_state_until_their_engine_reports() {
-    let mut collector =
-        GuestCollector::new(Vec::new(), inventory_of([container("web")]).last_known(5_000));
+fn previous_guests_that_ran_are_unknown_until_their_engine_reports() {
+    let stopped = Guest { state: State::Stopped, ..container("old") };
+    let previous = inventory_of([stopped.clone(), container("web")]).last_known(5_000);
+    let mut collector = GuestCollector::new(Vec::new(), previous);
     collector.apply_report(Engine::Pve.into(), list_report([container("100")]), 9_000);
 
     let shown = collector.with_unreported(&collector.inventory(&BTreeMap::new())).unwrap();
 
-    assert_eq!(shown.guests.len(), 2);
+    assert_eq!(shown.guests.len(), 3);
+    assert_eq!(shown.guest(&stopped.full_key()), Some(&stopped));
     assert_eq!(shown.guest(&container("web").full_key()).unwrap().state, State::Unknown);
     assert_eq!(shown.status(DOCKER).unwrap().known_ms, Some(5_000));
     collector.apply_report(DOCKER, list_report([]), 9_500);
