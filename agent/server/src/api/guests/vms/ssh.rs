@@ -32,7 +32,9 @@ impl Serve<GetVmSsh> for Agent {
 
         let key = GuestKey { engine: request.uuid.engine(), key: request.uuid.to_string() };
         // An agent that has just started must first list its guests.
-        self.guests.wait_for_inventory().await;
+        if self.guests.inventory().guest(&key).is_none() {
+            self.guests.wait_for_inventory().await;
+        }
         let inventory = self.guests.inventory();
         let Some(guest) = inventory.guest(&key) else {
             return Err(unknown_guest_error(&key, &self.node.name()));
