@@ -49,7 +49,7 @@ pub(super) enum InventoryStage {
 
 impl LocalGuests {
     /// Returns the snapshot for clients and other nodes, from which no guest vanishes when the agent
-    /// restarts. This node's own tasks act only on the guests that an engine has reported.
+    /// restarts. The field `inventory` has only the guests that an engine has reported.
     pub(super) fn shown(&self) -> Self {
         let Some(inventory) = self.with_unreported.clone() else { return self.clone() };
         let loads = inventory.guests.iter().map(|guest| self.load_of(guest).unwrap_or_default());

@@ -275,7 +275,7 @@ impl Evacuation<'_> {
         for host in hosts {
             self.guests.refresh(*host);
         }
-        // Until then, this node shows the guests that it had before it restarted.
+        // Until its engines have reported, this node shows the guests from before its restart.
         self.guests.wait_for_inventory().await;
         let reports = self.guests.fetch_guests(hosts).await;
         let holders: Vec<NodeId> = reports

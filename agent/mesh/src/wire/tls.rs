@@ -60,8 +60,8 @@ impl Identity {
     /// # Errors
     /// rustls rejects the key, which cannot happen for a valid [`Keypair`].
     pub(crate) fn new(keypair: &Keypair) -> Result<Self, Error> {
-        // Nodes of 0.4 lack the first group. Its share also serves the second, whereas rustls's default
-        // would compute a P-384 key for each dial.
+        // X25519 is for nodes of 0.4, and costs nothing because the hybrid key share contains one for
+        // it. With rustls's default groups, each dial would also compute a P-384 key.
         let kx_groups = vec![kx_group::X25519MLKEM768, kx_group::X25519];
         let provider = CryptoProvider { kx_groups, ..crypto_provider() };
         let pkcs8 = [PKCS8_PREFIX.as_slice(), &keypair.seed()].concat();
