@@ -91,6 +91,10 @@ pub(super) async fn receive_pushes(
                 Err(SyncError::Own(WriteFailure::Stopping)) => {
                     debug!(peer = %from.short(), "a push came as this node stops");
                 }
+                // The node's notice reports a failing disk once, however many pushes arrive.
+                Err(SyncError::Own(error @ WriteFailure::Disk(_))) => {
+                    debug!(peer = %from.short(), %error, "a push was not stored");
+                }
                 Err(error) if error.is_of_a_newer_version() => {
                     debug!(peer = %from.short(), %error, "a push was skipped");
                 }

@@ -38,6 +38,9 @@ fn full_disk_notice_shows_on_all_nodes_and_is_logged_once() {
     let shown = fleet[0].run_cli(&["status"]).assert_exit(0);
     shown.assert_stderr_contains(&["journal", "LimitFSIZE", "times since"]);
 
+    for n in 0..3 {
+        fleet[1].set_fields("a/pushed", json!({ "x": n }));
+    }
     let waited =
         fleet[1].run_cli(&["settings", "set", "a/c", "x=1", "--wait", "all", "--timeout", "1s"]);
     waited.assert_exit(6).assert_stderr_contains(&["pve-1 reports:", "journal"]);
