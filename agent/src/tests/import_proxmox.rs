@@ -473,6 +473,26 @@ async fn later_import_leaves_a_guest_outside_the_pool_that_it_was_taken_from() {
 }
 
 #[tokio::test]
+async fn later_import_follows_a_renamed_pool() {
+    let agent = Agent::start_with_cluster().await;
+    let pve = PveDir::new();
+    let users = "user:al@pve:1:0::::::\nacl:1:/pool/dev:al@pve:PVEVMUser:\n";
+    pve.write("nodes/pve-1/qemu-server/100.conf", "cores: 1\n")
+        .write("user.cfg", &format!("{users}pool:dev::100::\n"));
+    pve.import(&agent, "").await;
+    agent.run_cli_ok("pool set dev --name team").await;
+
+    pve.write("nodes/pve-1/qemu-server/101.conf", "cores: 1\n")
+        .write("user.cfg", &format!("{users}pool:dev::100,101::\n"));
+    let report = pve.import(&agent, "").await;
+    let pools = agent.run_cli_ok("pool list --json").await.json();
+    assert_eq!(pools.as_array().unwrap().len(), 1, "{pools:#}");
+    assert_outcome(&report, "unchanged", "pool dev");
+    assert_outcome(&report, "added", "guest 101 in pool dev");
+    assert!(can(&agent, "al@pve guest.console /nodes/pve-1/guests/pve/101").await);
+}
+
+#[tokio::test]
 async fn later_import_does_not_add_a_removed_setting_that_takes_effect_at_once() {
     let agent = Agent::start_with_cluster().await;
     let pve = PveDir::new();

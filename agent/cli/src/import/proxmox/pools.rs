@@ -52,13 +52,26 @@ impl<'a> PoolImport<'a> {
 
         for (original, comment) in &config.pools {
             // Pools are not nested here.
-            let name = original.replace('/', ".");
+            let name = import.current_name(original).unwrap_or_else(|| original.replace('/', "."));
             if import.add_pool(original, &name, comment, report).await? {
                 let pool = ImportedPool { name, guests: BTreeSet::new(), has_containers: false };
                 import.imported.insert(original.clone(), pool);
             }
         }
+
+        for pool in client.call(&ListPools {}).await? {
+            for (original, _) in import.imported.iter().filter(|(_, new)| new.name == pool.name) {
+                import.history.insert(&history_item(original, &pool));
+            }
+        }
         Ok(import)
+    }
+
+    /// Returns the name of the pool that an earlier import has added, which may have been renamed.
+    fn current_name(&self, original: &str) -> Option<String> {
+        let mut pools = self.existing.iter();
+        let pool = pools.find(|pool| self.history.contains(&history_item(original, pool)))?;
+        Some(pool.name.clone())
     }
 
     /// Returns the name of the imported pool of a guest.
@@ -207,4 +220,9 @@ impl<'a> PoolImport<'a> {
         report.record(outcome, item, "");
         Ok(true)
     }
+}
+
+/// Links a pool of Proxmox VE to the ID that it has here.
+fn history_item(original: &str, pool: &Pool) -> String {
+    format!("pool:{original}:{}", pool.id)
 }
