@@ -40,11 +40,13 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
     // Until the record has the new name, no other VM may take it.
     let reserves_name = changes.name.is_some() && !worker.context.is_dry_run;
     let names_lock = if reserves_name { Some(lock_names(worker)?) } else { None };
-    let (mut vm, _lock) = failover_change::lock_for_change(worker, id, changes)?;
+    let (mut vm, lock) = failover_change::lock_for_change(worker, id, changes)?;
     let on_edits = if changes.force { ExternalEdits::Discard } else { ExternalEdits::Refuse };
     vm.check_unchanged(on_edits)?;
     refresh_sizes(worker, &mut vm.spec, changes)?;
     let old = &vm.spec;
+    let (changes, after_moves) = failover_change::split(changes);
+    let changes = &changes;
 
     let host = Host::new(worker)?.replacing(Some(old));
     let mut plan = plan_change(&host, old, vm.live.as_ref(), changes)?;
@@ -54,9 +56,17 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
     }
     check_and_add_warnings(worker, &vm, &mut plan, changes)?;
     // An invalid move must not leave the other changes half done.
-    let moved = check_moves(worker, &vm, &plan, changes)?;
+    let mut moved = check_moves(worker, &vm, &plan, changes)?;
+    let mut policy = plan.spec.failover.clone();
+    if let Some(changes) = &after_moves {
+        let mut protected = plan_change(&host, &moved.spec, None, changes)?;
+        failover_change::check(worker, old, None, &mut protected, changes)?;
+        moved.warnings.extend(protected.warnings);
+        policy = protected.spec.failover;
+    }
 
     if worker.context.is_dry_run {
+        plan.spec.failover = policy;
         let current = LocalOwnership::read(&worker.state, id)?.stores_secrets;
         let store_secrets = changes.store_secrets.unwrap_or(current);
         return Ok(VmDetails { store_secrets, ..preview(worker, &vm, &plan, moved, changes)? });
@@ -72,6 +82,10 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
     for request in &changes.move_disks {
         let vm = Vm::load(worker, id)?;
         move_disk::check(worker, &vm, &vm.spec, request)?.run(worker, &vm)?;
+    }
+    if let Some(changes) = after_moves {
+        drop(lock);
+        return change(worker, id, &changes);
     }
     Vm::load(worker, id)?.details(worker)
 }
@@ -100,7 +114,7 @@ fn check_and_add_warnings(
         plan.warnings.extend(secure_boot::certificate_warning(worker.system.root(), &plan.spec));
     }
 
-    failover_change::check(worker, vm, plan, changes)?;
+    failover_change::check(worker, old, live, plan, changes)?;
     space::check_plan(worker, plan, Some(old))?;
     check_data_loss(worker, vm, &plan.spec, changes)?;
 

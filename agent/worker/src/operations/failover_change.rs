@@ -3,6 +3,7 @@
 use std::fs::File;
 
 use peerage_guest::vm::{VmChanges, VmId};
+use peerage_vm::domain::Domain;
 use peerage_vm::failover::{check_domain, lease_storage};
 use peerage_vm::plan::Plan;
 use peerage_vm::spec::VmSpec;
@@ -30,22 +31,46 @@ pub(super) fn lock_for_change(
     Ok((vm, lock))
 }
 
+/// Splits off the failover options of a change that also moves disks. Those are applied after the
+/// moves, because the disks decide where the lease is.
+pub(super) fn split(changes: &VmChanges) -> (VmChanges, Option<VmChanges>) {
+    let mut first = changes.clone();
+    if changes.failover != Some(true) || changes.move_disks.is_empty() {
+        return (first, None);
+    }
+    let second = VmChanges {
+        failover: first.failover.take(),
+        preferred_nodes: first.preferred_nodes.take(),
+        max_replica_age_s: first.max_replica_age_s.take(),
+        lease_storage: first.lease_storage.take(),
+        store_secrets: first.store_secrets,
+        ..VmChanges::default()
+    };
+    (first, Some(second))
+}
+
 /// Checks that a VM with failover is still safe after a change. Warns of the consequences if the
 /// change turns failover on.
-pub(super) fn check(worker: &Worker, vm: &Vm, plan: &mut Plan, changes: &VmChanges) -> Result<()> {
+pub(super) fn check(
+    worker: &Worker,
+    old: &VmSpec,
+    live: Option<&Domain>,
+    plan: &mut Plan,
+    changes: &VmChanges,
+) -> Result<()> {
     if let Some(replica) = plan.spec.failover.as_mut().and_then(|policy| policy.replica.as_mut())
-        && vm.spec.failover.is_none()
+        && old.failover.is_none()
     {
         let dir = find_lease_dir(worker, &replica.lease_storage)?;
         replica.lease_storage = dir.storage.clone().unwrap_or_default();
         plan.spec.lease_dir = Some(dir);
     }
     check_replicated_disks(worker, &plan.spec)?;
-    check_spec(&worker.state, Some(&vm.spec), &plan.spec, changes.store_secrets)?;
+    check_spec(&worker.state, Some(old), &plan.spec, changes.store_secrets)?;
     if changes.failover != Some(true) {
         return Ok(());
     }
-    if let Some(live) = &vm.live {
+    if let Some(live) = live {
         check_domain(&plan.spec, live)?;
     }
 

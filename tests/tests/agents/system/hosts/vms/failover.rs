@@ -14,11 +14,14 @@ fn vm_is_restarted_migrated_and_disarmed_under_its_lease() {
     let Some((site, watchdogs)) = failover_site(2) else { return };
     let first = &site[0];
     let second = &site[1];
-    start_counter(first, "pve-1/a", "san", "").type_text("w+").expect("=0002;");
+    start_counter(first, "pve-1/a", "nas1", "").type_text("w+").expect("=0002;");
     drop(start_counter(first, "pve-1/local", "nas1", ""));
     refuses(first, "peerage guest set local --failover true", "the storage nas1 is not shared");
 
-    let warnings = run(first, "peerage guest set a --failover true");
+    // A refused policy moves no disk.
+    let protect = "peerage guest set a --move-disk disk0=san --failover true";
+    refuses(first, &format!("{protect} --lease-storage san"), "--max-replica-age");
+    let warnings = run(first, protect);
     assert!(warnings.contains("if san does not answer for 18 s, a is killed"), "{warnings}");
     assert!(warnings.contains("resets it, together with local"), "{warnings}");
     assert_eq!(wait_until_ready(second, "a")["candidates"][0], "pve-2");
