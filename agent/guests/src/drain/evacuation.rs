@@ -286,7 +286,8 @@ impl Evacuation<'_> {
         if holders.contains(&self.membership.me) {
             return None;
         }
-        if let Some(host) = hosts.iter().find(|host| holders.contains(host)) {
+        // After a failover, the last inventory of the dead node still has the guest.
+        if let Some(host) = holders.iter().min_by_key(|host| reports[*host].age) {
             return Some(*host);
         }
 
@@ -302,7 +303,12 @@ impl Evacuation<'_> {
         let mut steps = Vec::new();
         for (guest, host) in self.absent_guests().await {
             let node = self.membership.roster().name_of(&host);
-            let step = if migrates {
+            let reports = self.guests.fetch_guests(&[host]).await;
+            let is_current = reports.get(&host).is_some_and(|report| report.age.is_none());
+            let step = if !is_current {
+                let message = format!("it was last seen on {node}, which does not answer");
+                drain_step(&guest.moved, &guest.name, StepOutcome::Left, message)
+            } else if migrates {
                 let message = if is_container_uuid(&guest.moved.key) {
                     format!("it is migrated back from {node}, which restarts it")
                 } else {

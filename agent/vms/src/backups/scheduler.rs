@@ -13,7 +13,7 @@ use std::time::Duration;
 use peerage_api::guests::backups::{BACKUP_NOTICE, assess};
 use peerage_backups::jobs::{BackupRecord, JobRun};
 use peerage_guest::vm::VmId;
-use peerage_inventory::Guest;
+use peerage_inventory::{Guest, MovedGuest};
 use peerage_node::membership::Membership;
 use peerage_node::replica::WriteFailure;
 use peerage_types::notice::NoticeTopic;
@@ -40,6 +40,9 @@ const INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 const BLOCKED_NOTICE: &str = "a backup job cannot run on this node";
 const DROPPED_NOTICE: &str = "a VM has dropped out of its backup job";
+
+/// For this long, a guest that a drain has moved may be outside a job that selects by node.
+const PARKED_MS_MAX: u64 = 60 * 60 * 1000;
 
 /// These two warnings wait this long, because the removal of a VM or a change of its tags can take
 /// several writes.
@@ -169,7 +172,7 @@ impl Scheduler<'_> {
             let vm_jobs: Vec<&JobEntry> =
                 jobs.iter().filter(|entry| entry.filter.matches(&subject)).collect();
             let lost_jobs = subject.lost_jobs(&jobs, &record);
-            if !lost_jobs.is_empty() {
+            if !lost_jobs.is_empty() && !self.is_parked(guest, now_ms).await? {
                 dropped.insert(vm.clone());
             }
             if vm_jobs.iter().any(|entry| self.readiness.obstacle(self.vms, entry).is_some()) {
@@ -197,6 +200,22 @@ impl Scheduler<'_> {
         self.dropped.update(dropped, notices);
         self.attempts.start_next(self.vms, due);
         Ok(())
+    }
+
+    /// Returns whether a recent drain has moved the guest here, so that it is expected to return.
+    async fn is_parked(&self, guest: &Guest, now_ms: u64) -> Result<bool, WriteFailure> {
+        let views = self.membership.replica.views().borrow().clone();
+        let mut drained: Vec<_> = views.roster.others(self.membership.me).collect();
+        drained.retain(|node| {
+            let maintenance = views.labels.maintenance(node);
+            maintenance.is_some_and(|began| now_ms.abs_diff(began.since_ms) < PARKED_MS_MAX)
+        });
+        let key = guest.full_key();
+        let read = self.membership.replica.read(move |replica| {
+            let mut moved = drained.iter().flat_map(|node| MovedGuest::all(replica, node));
+            moved.any(|guest| guest.moved == key)
+        });
+        read.await
     }
 
     /// Reads all jobs, and the record of each VM in the order of `ids`.

@@ -62,6 +62,33 @@ fn second_drain_is_refused_and_a_resume_cancels_the_migration() {
 }
 
 #[test]
+fn parked_vm_raises_no_backup_warning_and_is_not_promised_back_from_a_dead_node() {
+    let Some(site) = migration_site(2) else { return };
+    let (first, second) = (&site[0], &site[1]);
+    drop(start_counter(first, "pve-1/a", "san", ""));
+    run(
+        first,
+        "peerage storage set san content=images,iso,backup
+        peerage guest backup-job add home --storage san --target node:pve-1 --schedule 2-29",
+    );
+    wait_for(first, "peerage guest backup status", "home");
+    run(first, "peerage node drain pve-1 --migrate --yes");
+    wait_for(second, "peerage guest backup status", "no longer selects");
+    // The warning would begin after five seconds.
+    let status = run(second, "sleep 12; peerage status 2>&1 || true");
+    assert!(!status.contains("dropped out"), "{status}");
+
+    run(second, "systemctl stop peerage");
+    let plan = "peerage node resume pve-1 --migrate --dry-run";
+    wait_for(first, plan, "it was last seen on pve-2, which does not answer");
+
+    run(second, "systemctl start peerage");
+    site.wait_all_alive();
+    run(first, "peerage node resume pve-1 --mark-only");
+    wait_for(second, "peerage status", "dropped out");
+}
+
+#[test]
 fn rollout_upgrades_and_reboots_three_hosts_under_running_vms() {
     let Some(mut site) = migration_site(3) else { return };
     add_updates(&site);
