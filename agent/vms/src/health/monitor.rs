@@ -327,6 +327,10 @@ impl Monitor {
         }
         match self.inspector.obstacle(id).or_else(|| self.starter.error(id)) {
             Some(why) => format!("it did not start at boot: {why}"),
+            // Without a hook in its engine, a start that the agent has missed leaves no trace.
+            None if id.capabilities().is_listed_late => {
+                "it did not start at boot, or was stopped before the agent started".to_owned()
+            }
             None => "it did not start at boot".to_owned(),
         }
     }

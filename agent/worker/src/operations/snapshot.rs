@@ -429,7 +429,8 @@ fn check_bridges(host: &Host<'_>, current: &VmSpec, rolled_back: &VmSpec) -> Res
         }
         if let Err(why) = host.bridge(&nic.network) {
             return Err(why.kind.error(format_args!(
-                "{why}; {} of the snapshot uses it, so make it available before the rollback",
+                "{why}; {} of the snapshot uses it: add it again with `peerage network add`, roll \
+                 back, and then give the card another network with `peerage guest set`",
                 nic.name()
             )));
         }

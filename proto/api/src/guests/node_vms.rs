@@ -98,6 +98,9 @@ impl NodeVms {
                 "once {node} is off, `peerage guest recover` lists the VMs that another node can \
                  take over from shared storage or from a replica"
             ));
+            warnings.push(format!(
+                "VMs with failover lose it if {node} still runs, and fail over as usual if it is dead"
+            ));
         }
         if let Some(containers) = join_names(&self.containers) {
             warnings.push(format!(

@@ -355,8 +355,8 @@ fn print_next_steps(list: &RecoverableVms, console: &mut Console) {
     }
     if owner_states.iter().any(|state| *state != OwnerState::Online) {
         console.print_info(format_args!(
-            "once its host is powered off, run `peerage guest recover VM {node} --owner-is-off \
-             --start`"
+            "a VM with failover moves by itself (see `peerage failover status`); for any other, once \
+             its host is powered off, run `peerage guest recover VM {node} --owner-is-off --start`"
         ));
     }
 }

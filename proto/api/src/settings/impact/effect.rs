@@ -137,8 +137,9 @@ impl Effect {
     fn hint(self) -> &'static str {
         match self {
             Self::StorageUnavailable => {
-                "their data stays, but a VM cannot start once it is inactive: add or enable the \
-                 storage on their nodes again, or move their disks with `peerage guest set --move-disk`"
+                "their data stays, but a VM can neither start nor fail over once it is inactive: add or \
+                 enable the storage on their nodes again, or move their disks with `peerage guest set \
+                 --move-disk`"
             }
             Self::StorageElsewhere => {
                 "keep the old data: stop them, copy their files, and run `peerage storage set NAME \
