@@ -54,14 +54,12 @@ const UNKNOWN_ERROR: i32 = -1;
 const ALREADY_ADDED: [i32; 3] = [-libc::EAGAIN, -libc::EEXIST, -libc::EINPROGRESS];
 
 /// The results for which [`acquire`] returns `false`, so that its caller tries again.
-const CONTENDED: [i32; 10] = [
+const CONTENDED: [i32; 8] = [
     -libc::EAGAIN,
     -libc::EBUSY,
     -libc::EEXIST,
     -libc::EUCLEAN,
     SANLK_ACQUIRE_LVER,
-    SANLK_ACQUIRE_LOCKSPACE,
-    SANLK_ACQUIRE_IDDISK,
     SANLK_ACQUIRE_IDLIVE,
     SANLK_ACQUIRE_OWNED,
     // The ballot of this host has committed another host as the owner.
@@ -103,6 +101,24 @@ impl Reply {
             fail!(Failed, "sanlock cannot {action} (error {code}): see /var/log/sanlock.log");
         }
         Ok(())
+    }
+
+    /// Interprets the reply to an acquisition. The causes are those in sanlock's `paxos_lease.c`.
+    fn is_acquired(&self) -> Result<bool> {
+        match self.code {
+            Some(code) if CONTENDED.contains(&code) => Ok(false),
+            Some(SANLK_ACQUIRE_LOCKSPACE) => fail!(
+                Failed,
+                "sanlock cannot acquire the lease, because this host is not in the lockspace: see \
+                 `peerage failover status`"
+            ),
+            Some(SANLK_ACQUIRE_IDDISK) => fail!(
+                Failed,
+                "sanlock cannot acquire the lease, because it cannot open the lockspace's file: \
+                 see /var/log/sanlock.log"
+            ),
+            _ => self.check("acquire the lease").map(|()| true),
+        }
     }
 }
 
@@ -176,11 +192,7 @@ pub(crate) fn holder(resource: &str) -> Result<Option<Incarnation>> {
 /// host or process has it for now.
 pub(crate) fn acquire(resource: &str) -> Result<bool> {
     let reply = client(&["command", "-P", "1", "-r", resource, "-c", "/bin/true"], IO_TIMEOUT)?;
-    if reply.code.is_some_and(|code| CONTENDED.contains(&code)) {
-        return Ok(false);
-    }
-    reply.check("acquire the lease")?;
-    Ok(true)
+    reply.is_acquired()
 }
 
 /// Releases a lease that this host holds. A command adopts it, and the daemon releases it shortly
@@ -188,4 +200,28 @@ pub(crate) fn acquire(resource: &str) -> Result<bool> {
 pub(crate) fn release(resource: &str) -> Result<()> {
     let reply = client(&["command", "-O", "1", "-r", resource, "-c", "/bin/true"], IO_TIMEOUT)?;
     reply.check("release the lease")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reply(code: i32) -> Reply {
+        let text = format!("register done 3\nacquire fd 3\nacquire done {code}\n");
+        Reply { code: parse_error_code(&text), text }
+    }
+
+    /// The codes are those of `paxos_lease_acquire` in sanlock's `paxos_lease.c`.
+    #[test]
+    fn only_a_live_holder_or_a_lost_ballot_counts_as_contention() {
+        assert_eq!(reply(0).is_acquired(), Ok(true));
+        for code in [-240, -243, -244, -245] {
+            assert_eq!(reply(code).is_acquired(), Ok(false), "{code}");
+        }
+        for (code, cause) in [(-241, "not in the lockspace"), (-242, "cannot open"), (-220, "-220")]
+        {
+            let error = reply(code).is_acquired().unwrap_err();
+            assert!(error.message.contains(cause), "{error}");
+        }
+    }
 }
