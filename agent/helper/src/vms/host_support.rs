@@ -37,6 +37,13 @@ pub async fn check(root: &Path, allowed: &[&str]) -> Vec<Finding> {
         findings.extend(check_booleans(root));
         findings.extend(check_libvirt(root).await);
     }
+    if allowed.contains(&"failover") && selinux::is_enforced_off(root, selinux::SANLOCK_NFS) {
+        findings.push(Finding::warning(
+            "selinux",
+            "failover cannot use its leases on NFS while SELinux has sanlock_use_nfs off",
+            format!("as root, run `setsebool -P {boolean} on`", boolean = selinux::SANLOCK_NFS),
+        ));
+    }
     findings
 }
 
@@ -118,7 +125,12 @@ mod tests {
         assert_eq!(check(root, &[]).await, []);
 
         write(root, "sys/fs/selinux/booleans/virt_use_nfs", "1 1");
+        write(root, "sys/fs/selinux/booleans/sanlock_use_nfs", "0 0");
         assert_eq!(remedies(root, &["vms"]).await.len(), 1);
+        assert_eq!(
+            remedies(root, &["vms", "failover"]).await[1..],
+            ["as root, run `setsebool -P sanlock_use_nfs on`"]
+        );
     }
 
     #[tokio::test]

@@ -5,6 +5,9 @@ use std::path::Path;
 
 const SELINUXFS: &str = "sys/fs/selinux";
 
+/// The boolean that lets sanlock open its leases on NFS (`sanlock.te` in Fedora's policy).
+pub const SANLOCK_NFS: &str = "sanlock_use_nfs";
+
 /// Returns whether SELinux enforces its policy on the host at `root`.
 pub fn is_enforcing(root: &Path) -> bool {
     let mode = fs::read_to_string(root.join(SELINUXFS).join("enforce"));
@@ -19,8 +22,12 @@ pub fn missing_boolean(root: &Path, file_system_type: &str) -> Option<&'static s
         "cifs" | "smb3" => "virt_use_samba",
         _ => return None,
     };
+    is_enforced_off(root, boolean).then_some(boolean)
+}
+
+/// Returns whether the host at `root` enforces a policy in which a boolean is off.
+pub fn is_enforced_off(root: &Path, boolean: &str) -> bool {
     // The file has the current value, and then the pending one. A policy may lack the boolean.
-    let values = fs::read_to_string(root.join(SELINUXFS).join("booleans").join(boolean)).ok()?;
-    let is_missing = values.starts_with('0') && is_enforcing(root);
-    is_missing.then_some(boolean)
+    let values = fs::read_to_string(root.join(SELINUXFS).join("booleans").join(boolean));
+    values.is_ok_and(|values| values.starts_with('0')) && is_enforcing(root)
 }

@@ -5,12 +5,14 @@
 //! `NAME` is that of the lockspace.
 
 use std::ops::Range;
+use std::path::Path;
 use std::time::Duration;
 
 use nix::libc;
 use peerage_base::process::Runner;
 use peerage_guest::vm::VmErrorKind;
 use peerage_helper::program::{clean_command, require_installed};
+use peerage_helper::vms::selinux;
 use peerage_vm::failover::sanlock::{
     DaemonStatus, Incarnation, LivingHosts, parse_error_code, parse_holder,
 };
@@ -103,6 +105,23 @@ impl Reply {
         Ok(())
     }
 
+    /// Fails if a join has, on the host at `root`. A boolean that is off refuses nothing beforehand,
+    /// because a local policy may allow the same.
+    fn check_joined(&self, root: &Path) -> Result<()> {
+        // sanlock reports a lockspace's file that it cannot open as ENODEV.
+        if let Some(code) = self.code
+            && [-libc::EACCES, -libc::EPERM, -libc::ENODEV].contains(&code)
+            && selinux::is_enforced_off(root, selinux::SANLOCK_NFS)
+        {
+            fail!(
+                Failed,
+                "sanlock cannot join the lockspace (error {code}), and SELinux keeps it from NFS: \
+                 as root, run `setsebool -P sanlock_use_nfs on`"
+            );
+        }
+        self.check("join the lockspace")
+    }
+
     /// Interprets the reply to an acquisition. The causes are those in sanlock's `paxos_lease.c`.
     fn is_acquired(&self) -> Result<bool> {
         match self.code {
@@ -164,7 +183,7 @@ pub(crate) fn join(lockspace_spec: &str, timeouts: Timeouts) -> Result<()> {
              other: see `peerage guide failover`"
         ),
         Some(code) if ALREADY_ADDED.contains(&code) => Ok(()),
-        _ => reply.check("join the lockspace"),
+        _ => reply.check_joined(Path::new("/")),
     }
 }
 
@@ -205,6 +224,7 @@ pub(crate) fn release(resource: &str) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::fakes::sysfs::FakeSysfs;
 
     fn reply(code: i32) -> Reply {
         let text = format!("register done 3\nacquire fd 3\nacquire done {code}\n");
@@ -223,5 +243,21 @@ mod tests {
             let error = reply(code).is_acquired().unwrap_err();
             assert!(error.message.contains(cause), "{error}");
         }
+    }
+
+    /// Fedora's `sanlock.te` has the boolean, which is off by default.
+    #[test]
+    fn failed_join_names_the_selinux_boolean_that_is_off() {
+        let root = tempfile::tempdir().unwrap();
+        let sysfs = FakeSysfs::new(root.path());
+        let message = || reply(-libc::EACCES).check_joined(root.path()).unwrap_err().message;
+        sysfs.write("sys/fs/selinux/booleans/sanlock_use_nfs", "0 0");
+        assert!(!message().contains("SELinux"));
+
+        sysfs.write("sys/fs/selinux/enforce", "1");
+        assert!(message().contains("setsebool -P sanlock_use_nfs on"));
+        assert_eq!(reply(0).check_joined(root.path()), Ok(()));
+        let timeout = reply(-202).check_joined(root.path()).unwrap_err();
+        assert!(!timeout.message.contains("SELinux"), "{timeout}");
     }
 }

@@ -2,7 +2,7 @@
 
 mod cloud_init;
 mod containers;
-mod fakes;
+pub(crate) mod fakes;
 mod fault_sweep;
 mod fixtures;
 mod formats;
