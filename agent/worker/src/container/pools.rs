@@ -5,7 +5,7 @@
 //! source with it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
+use std::fs::{self, File};
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -42,6 +42,10 @@ const LOW_LEVEL: &str = "restricted.containers.lowlevel";
 
 /// The numbers of NFS, CIFS, SMB2, CephFS and FUSE in statfs(2). Their servers decide who can write.
 const REMOTE_FILE_SYSTEMS: [u32; 5] = [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400, 0x6573_5546];
+
+/// The data of LXD's snap, and the file in it from which its daemon reads the snap's options.
+const SNAP_DIR: &str = "/var/snap/lxd";
+const SNAP_CONFIG: &str = "var/snap/lxd/common/config";
 
 type Table = BTreeMap<String, String>;
 
@@ -160,6 +164,7 @@ impl Containers<'_> {
             check_only_root_writes(dir)?;
         }
         if let Location::Lvm { group, .. } = &disk.location {
+            check_shares_lvm_lock(self.worker.system.root(), self.engine.api.socket()?)?;
             lvm::claim_group(group)?;
         }
         let Some(name) = self.find_pool(&disk.location)? else { return self.create_pool(disk) };
@@ -278,6 +283,20 @@ pub(super) fn enforces_size(location: &Location) -> Result<bool> {
     Ok(Mount::containing(&table, &dir.root).is_some_and(|mount| mount.has("prjquota")))
 }
 
+/// Refuses an engine that could rewrite a volume group's metadata while the host's LVM does. LXD's snap has
+/// its own LVM and its own /run/lock, unless `lvm.external` is set (`daemon.start` in lxd-pkg-snap).
+fn check_shares_lvm_lock(root: &Path, socket: &Path) -> Result<()> {
+    let config = fs::read_to_string(root.join(SNAP_CONFIG)).unwrap_or_default();
+    if socket.starts_with(SNAP_DIR) && !config.lines().any(|line| line == "lvm_external=true") {
+        fail!(
+            Refused,
+            "LXD's snap does not share the locks of the host's LVM, so it could damage the volume \
+             group: as root, run `snap set lxd lvm.external=true; systemctl reload snap.lxd.daemon`"
+        );
+    }
+    Ok(())
+}
+
 /// The engine follows links in the path of a pool, so nobody else may be able to plant one.
 fn check_only_root_writes(dir: &StorageDir) -> Result<()> {
     let path = &dir.root;
@@ -301,4 +320,27 @@ fn check_only_root_writes(dir: &StorageDir) -> Result<()> {
         );
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::fakes::sysfs::FakeSysfs;
+
+    /// `daemon.start` in lxd-pkg-snap sources the file, and tests `lvm_external`.
+    #[test]
+    fn snap_gets_a_volume_group_only_with_the_lvm_of_the_host() {
+        let root = tempfile::tempdir().unwrap();
+        let host = FakeSysfs::new(root.path());
+        let snap = Path::new("/var/snap/lxd/common/lxd/unix.socket");
+        assert!(check_shares_lvm_lock(root.path(), snap).is_err());
+
+        host.write(SNAP_CONFIG, "ceph_external=true\nlvm_external=false");
+        let error = check_shares_lvm_lock(root.path(), snap).unwrap_err();
+        assert!(error.message.contains("snap set lxd lvm.external=true"), "{error}");
+        check_shares_lvm_lock(root.path(), Path::new("/var/lib/incus/unix.socket")).unwrap();
+
+        host.write(SNAP_CONFIG, "ceph_external=false\nlvm_external=true");
+        check_shares_lvm_lock(root.path(), snap).unwrap();
+    }
 }
