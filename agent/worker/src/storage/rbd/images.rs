@@ -16,6 +16,9 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 const TRASH_OBJECT: &str = "rbd_trash";
 
+/// The object that each rbd-mirror daemon of a pool watches.
+const MIRRORING_OBJECT: &str = "rbd_mirroring";
+
 /// The features that QEMU's client has by default. They are explicit because a cluster can have other
 /// defaults, and fencing relies on the exclusive lock.
 const FEATURES: &str = "--image-feature=layering,exclusive-lock,object-map,fast-diff,deep-flatten";
@@ -158,6 +161,7 @@ impl Rbd {
     }
 
     /// Returns the addresses of the clients that have the image open, and have been heard from lately.
+    /// As in librbd's own checks (`ListWatchersRequest.cc`), rbd-mirror does not count: it only reads.
     pub(crate) fn watchers(&self) -> Result<Vec<String>> {
         #[derive(Deserialize)]
         struct Status {
@@ -168,7 +172,13 @@ impl Rbd {
             address: String,
         }
         let status: Status = self.query(&["rbd", "status", &self.name()])?;
-        Ok(status.watchers.into_iter().map(|watcher| watcher.address).collect())
+        let mut addresses =
+            Vec::from_iter(status.watchers.into_iter().map(|watcher| watcher.address));
+        if !addresses.is_empty() {
+            let mirrors = self.object_watchers(MIRRORING_OBJECT)?;
+            addresses.retain(|address| !mirrors.contains(address));
+        }
+        Ok(addresses)
     }
 
     pub(crate) fn lock_holders(&self) -> Result<Vec<LockHolder>> {

@@ -24,6 +24,15 @@ impl Rbd {
         Ok(String::from_utf8_lossy(&output).lines().map(str::to_owned).collect())
     }
 
+    /// Returns the addresses of the clients that watch an object. A missing object has none.
+    pub(super) fn object_watchers(&self, object: &str) -> Result<Vec<String>> {
+        let output = optional(self.rados(&["listwatchers", object], &[]))?.unwrap_or_default();
+        // Each line is `watcher=ADDRESS client.ID cookie=NUMBER`.
+        let text = String::from_utf8_lossy(&output);
+        let addresses = text.split_whitespace().filter_map(|word| word.strip_prefix("watcher="));
+        Ok(addresses.map(str::to_owned).collect())
+    }
+
     pub(crate) fn read_key(&self, object: &str, key: &str) -> Result<Option<Vec<u8>>> {
         optional(self.rados(&["getomapval", object, key, "-"], &[]))
     }

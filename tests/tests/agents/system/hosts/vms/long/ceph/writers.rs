@@ -1,5 +1,7 @@
 //! What keeps a second writer from an image, since RBD's exclusive lock does not.
 
+use std::fs;
+
 use peerage_tests::wait::{LATER, until};
 
 use super::site::{BLOCKLIST, ceph_site, image_of, start_counter_on_rbd, watchers};
@@ -28,6 +30,37 @@ fn image_that_another_program_has_open_is_not_started_removed_or_rolled_back() {
 
     run(host, "systemctl stop writer; peerage guest start a");
     assert_counter(host, "a", 1);
+}
+
+/// Stands in for rbd-mirror, which librbd knows by its watch on `rbd_mirroring` (`ListWatchersRequest.cc`).
+const MIRROR: &str = "import rados, rbd, signal, sys
+cluster = rados.Rados(conffile='/srv/ceph/ceph.conf')
+cluster.connect()
+pool = cluster.open_ioctx('vms')
+pool.write_full('rbd_mirroring', b'')
+watch = pool.watch('rbd_mirroring', lambda *notification: None)
+image = rbd.Image(pool, sys.argv[1].split('/')[1])
+signal.pause()
+";
+
+#[test]
+fn mirrored_image_is_started_and_rolled_back_and_its_daemon_is_not_blocklisted() {
+    let Some(site) = ceph_site(1) else { return };
+    let host = &site[0];
+    start_counter_on_rbd(host);
+    let image = image_of(host, "a", "vda");
+    run(host, "virsh destroy a; peerage guest snapshot add a one");
+
+    fs::write(host.path("/srv/mirror.py"), MIRROR).unwrap();
+    run(host, &format!("systemd-run -u mirror python3 /srv/mirror.py {image}"));
+    let found = until("it watches", LATER, || watchers(host, &image), |found| found.len() == 1);
+    run(host, "peerage guest snapshot rollback a one --yes; peerage guest start a");
+    assert_counter(host, "a", 1);
+    assert!(!run(host, KEYS).contains(&found[0]));
+
+    run(host, "virsh destroy a; peerage guest start a");
+    assert!(!run(host, BLOCKLIST).contains(&found[0]));
+    assert!(watchers(host, &image).contains(&found[0]));
 }
 
 /// Red Hat 3391211: the lock of a killed client kept the next QEMU from writing.
