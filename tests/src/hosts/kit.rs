@@ -34,6 +34,10 @@ const GUESTFS_IMAGE: &str = "PEERAGE_GUESTFS_IMAGE";
 /// `.ci/fixtures`).
 const INCUS_IMAGE: &str = "PEERAGE_INCUS_IMAGE";
 
+/// Environment variables with the paths of the host images that have the engines of Debian 12 and of
+/// Debian 13 (see `.ci/fixtures`).
+const DEBIAN_IMAGES: [&str; 2] = ["PEERAGE_DEBIAN_12_IMAGE", "PEERAGE_DEBIAN_13_IMAGE"];
+
 /// The programs required to run a host.
 const TOOLS: &[&str] =
     &["systemd-nspawn", "nsenter", "ip", "nft", "mount", "mkfs.ext4", "dpkg-deb"];
@@ -81,6 +85,12 @@ impl HostKit {
     /// The same with Debian 13 and Incus.
     pub fn with_incus() -> Option<Self> {
         Some(Self { has_engines: true, has_own_sysfs: true, ..Self::detect_image(INCUS_IMAGE)? })
+    }
+
+    /// Like [`with_engines`](Self::with_engines), for Debian 12 and for Debian 13.
+    pub fn of_both_debians() -> Option<[Self; 2]> {
+        let [older, newer] = DEBIAN_IMAGES.map(Self::detect_image);
+        Some([older?, newer?].map(|kit| Self { has_engines: true, has_own_sysfs: true, ..kit }))
     }
 
     /// Like [`detect`](Self::detect), for hosts that have no engines yet, but the capabilities to run

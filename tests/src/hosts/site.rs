@@ -27,10 +27,17 @@ pub struct Site {
 impl Site {
     /// Creates powered-off hosts with nothing installed.
     pub fn powered_off(kit: &HostKit, hosts: usize) -> Self {
+        Self::of_kits(&vec![kit; hosts])
+    }
+
+    /// Like [`Site::powered_off`], with one host of each kit.
+    pub fn of_kits(kits: &[&HostKit]) -> Self {
+        let hosts = kits.len();
         let network =
             Lab::build(Layout::with_hosts(hosts)).expect("who can boot hosts can connect them");
-        let host =
-            |host: usize| Host::new(kit, &format!("pve-{}", host + 1), network.host(host).clone());
+        let host = |host: usize| {
+            Host::new(kits[host], &format!("pve-{}", host + 1), network.host(host).clone())
+        };
         Self { hosts: (0..hosts).map(host).collect(), network }
     }
 

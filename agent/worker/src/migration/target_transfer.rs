@@ -12,11 +12,13 @@ use peerage_engines::{MigrationParameters, RunState};
 use peerage_guest::vm::{
     DataChannel, HandoverInput, ImageFormat, MigrationPhase, VmError, VmErrorKind,
 };
-use peerage_vm::Result;
 use peerage_vm::host::capabilities::QemuUser;
-use peerage_vm::migration::{Arrival, Offer, advance, sanitize_cookie};
+use peerage_vm::migration::{
+    Arrival, Offer, advance, check_cpu_features, sanitize_cookie, without_cpu_check,
+};
 use peerage_vm::plan::Fill;
 use peerage_vm::spec::{Disk, VmSpec};
+use peerage_vm::{Result, fail};
 use tracing::{info, warn};
 
 use super::link::{Link, Message, request_stream};
@@ -162,8 +164,7 @@ impl<'a> Transfer<'a> {
     /// writes the files that the guest has changed in the meantime.
     fn receive_running_vm(&mut self, running_spec: &VmSpec) -> Result<()> {
         info!(vm = %self.spec.id, "receiving the running VM");
-        let parameters = self.start_incoming_qemu(running_spec)?;
-        self.finish_parameters = Some(parameters);
+        self.start_incoming_qemu(running_spec)?;
 
         let mut images_to_sync: Vec<Layer> = Vec::new();
         for disk in running_spec.attached_disks() {
@@ -215,9 +216,9 @@ impl<'a> Transfer<'a> {
         Ok(())
     }
 
-    /// Runs libvirt's Prepare phase, which starts the QEMU that receives the VM. Returns the
+    /// Runs libvirt's Prepare phase, which starts the QEMU that receives the VM, and keeps the
     /// arguments for the Finish phase.
-    fn start_incoming_qemu(&self, running_spec: &VmSpec) -> Result<MigrationParameters> {
+    fn start_incoming_qemu(&mut self, running_spec: &VmSpec) -> Result<()> {
         let worker = self.worker;
         let begin_cookie = self.receive_cookie()?;
         let begin_cookie = sanitize_cookie(&begin_cookie, &self.spec, &self.offer.id)?;
@@ -225,10 +226,19 @@ impl<'a> Transfer<'a> {
             self.sockets.migration_parameters(&worker.state, running_spec, &self.disks_to_copy);
         self.sockets.give_to_qemu(self.qemu_user)?;
 
+        let unchecked = without_cpu_check(&begin_cookie)?;
         let prepare_cookie =
-            worker.hypervisor.migration().prepare_migration(&parameters, &begin_cookie)?;
+            worker.hypervisor.migration().prepare_migration(&parameters, &unchecked)?;
+        // From here on, a failure must end the new QEMU.
+        self.finish_parameters = Some(parameters);
+
+        let state = worker.hypervisor.state(&self.spec.id)?;
+        let Some(live_xml) = state.and_then(|state| state.live_xml) else {
+            fail!(Failed, "the QEMU that was to receive the VM has exited");
+        };
+        check_cpu_features(&begin_cookie, &live_xml)?;
         self.link.send(&Message::Cookie(prepare_cookie));
-        Ok(parameters)
+        Ok(())
     }
 
     fn receive_cookie(&self) -> Result<String> {

@@ -4,6 +4,7 @@
 mod arrival;
 mod convergence;
 mod cookie;
+mod cpu_features;
 mod handover;
 
 pub use arrival::{
@@ -12,4 +13,5 @@ pub use arrival::{
 };
 pub use convergence::{Convergence, ConvergenceError, DOWNTIME_DEFAULT, Sample};
 pub use cookie::{downtime_ms, sanitize_cookie};
+pub use cpu_features::{check_cpu_features, without_cpu_check};
 pub use handover::{Action, Participant, advance};

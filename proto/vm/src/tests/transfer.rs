@@ -7,7 +7,10 @@ use serde_json::json;
 
 use super::fixtures::{assert_refused, new_spec};
 use crate::Result;
-use crate::migration::{Convergence, ConvergenceError, Sample, downtime_ms, sanitize_cookie};
+use crate::migration::{
+    Convergence, ConvergenceError, Sample, check_cpu_features, downtime_ms, sanitize_cookie,
+    without_cpu_check,
+};
 
 fn sanitize(content: &str) -> Result<String> {
     let cookie = format!("<qemu-migration><name>other</name>{content}</qemu-migration>");
@@ -30,6 +33,39 @@ fn cookie_keeps_only_what_a_migration_needs() {
         "{cookie}"
     );
     assert_eq!(downtime_ms(&cookie), Some(17));
+}
+
+/// Returns a running CPU as libvirt prints it. `+` requires a feature, and `-` disables it.
+fn running_cpu(features: &str) -> String {
+    let features = features.split_whitespace().map(|feature| {
+        let policy = if feature.starts_with('+') { "require" } else { "disable" };
+        format!("<feature policy='{policy}' name='{}'/>", &feature[1..])
+    });
+    let features: String = features.collect();
+    format!("<cpu mode='custom' check='full'><model>qemu64</model>{features}</cpu>")
+}
+
+/// The first three pairs are what libvirt 9.0 with QEMU 7.2, and 11.3 with 10.0, list for two cores.
+#[test]
+fn target_may_report_the_topology_differently_but_may_lack_no_feature() {
+    for (source, target, missing) in [
+        ("+aes -svm", "+aes -svm +ht +cmp_legacy", None),
+        ("+aes +ht +cmp_legacy", "+aes -ht -cmp_legacy", None),
+        ("+pcommit -vme", "-pcommit -vme +ht", Some("features pcommit,")),
+        ("+aes", "+aes -pni", Some("features pni,")),
+        ("+vmx", "+vmx -vmx-ept", None),
+        ("+vmx +vmx-ept", "+vmx -vmx-ept", Some("features vmx-ept,")),
+    ] {
+        let cookie = sanitize(&running_cpu(source)).unwrap();
+        assert_eq!(without_cpu_check(&cookie).unwrap(), cookie.replace("'full'", "'none'"));
+
+        let result =
+            check_cpu_features(&cookie, &format!("<domain>{}</domain>", running_cpu(target)));
+        match missing {
+            Some(text) => assert_refused(result, text),
+            None => result.unwrap(),
+        }
+    }
 }
 
 #[test]

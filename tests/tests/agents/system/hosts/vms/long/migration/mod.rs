@@ -1,5 +1,6 @@
 //! Migrations under faults and load, with a Linux guest, and in maintenance.
 
+mod debian_releases;
 mod devices;
 mod hardware;
 mod in_doubt;
