@@ -15,6 +15,7 @@ use super::input::{little_endian, read_array, read_next};
 use crate::archive_error::{ArchiveError, require};
 use crate::backup::CLUSTER_BYTES;
 
+const MAGIC: &[u8] = b"KDMV";
 const SECTOR_BYTES: usize = 512;
 const GRAIN_SECTORS: u64 = (CLUSTER_BYTES / SECTOR_BYTES) as u64;
 const TABLE_ENTRIES: u64 = 512;
@@ -46,6 +47,7 @@ const HAS_ZLIB_HEADER: bool = true;
 
 // The types of the markers that precede no grain.
 const END_MARKER: u64 = 0;
+const TABLE_MARKER: u64 = 1;
 const FOOTER_MARKER: u64 = 3;
 /// The bytes of a grain's marker: its first sector in the disk, and the length of its data.
 const GRAIN_MARKER_BYTES: usize = 12;
@@ -69,7 +71,7 @@ impl<'a> VmdkReader<'a> {
         let mut header = Vec::new();
         (&mut *input).take(SECTOR_BYTES as u64).read_to_end(&mut header)?;
         let is_supported = header.len() == SECTOR_BYTES
-            && header.starts_with(b"KDMV")
+            && header.starts_with(MAGIC)
             && little_endian(&header[GRAIN_SIZE]) == GRAIN_SECTORS
             && little_endian(&header[ENTRIES_PER_TABLE]) == TABLE_ENTRIES;
         if !is_supported {
@@ -139,6 +141,10 @@ impl<'a> VmdkReader<'a> {
                 continue;
             }
             let kind = little_endian(&marker[MARKER_TYPE]);
+            let is_unsized = kind == END_MARKER || (kind == TABLE_MARKER && sectors == 0);
+            if is_unsized && self.directory == DIRECTORY_AT_END && !has_footer {
+                return self.read_unsized_tables(marker, &decoded);
+            }
             if kind == END_MARKER {
                 break;
             }
@@ -152,6 +158,42 @@ impl<'a> VmdkReader<'a> {
             directory => self.position > directory,
         };
         require(is_complete, ArchiveError::Truncated)
+    }
+
+    /// Reads the end of a file from Xen Orchestra (its `vmdk-generate.js`), from the sector `marker` on:
+    /// optional zeros, one marker with the length 0 for all tables, and later the footer. The zeros could
+    /// also be a hole in a download, so the tables must list as many grains as were `decoded`.
+    fn read_unsized_tables(
+        &mut self,
+        mut marker: [u8; SECTOR_BYTES],
+        decoded: &ClusterSet,
+    ) -> io::Result<()> {
+        while marker == [0; SECTOR_BYTES] {
+            marker = self.next_sector()?;
+        }
+        let is_unsized_table = little_endian(&marker[MARKER_SECTORS]) == 0
+            && little_endian(&marker[MARKER_DATA_BYTES]) == 0
+            && little_endian(&marker[MARKER_TYPE]) == TABLE_MARKER;
+        require(is_unsized_table, ArchiveError::Truncated)?;
+
+        let entries = self.capacity.div_ceil(GRAIN_SECTORS).next_multiple_of(TABLE_ENTRIES);
+        let mut listed_grains = 0;
+        for _ in 0..entries / (SECTOR_BYTES / ENTRY_BYTES) as u64 {
+            for entry in self.next_sector()?.chunks(ENTRY_BYTES) {
+                if little_endian(entry) > 1 {
+                    listed_grains += 1;
+                }
+            }
+        }
+        require(decoded.count() == listed_grains, ArchiveError::Truncated)?;
+
+        while !self.next_sector()?.starts_with(MAGIC) {}
+        Ok(())
+    }
+
+    fn next_sector(&mut self) -> io::Result<[u8; SECTOR_BYTES]> {
+        self.position += 1;
+        Ok(read_next(self.input)?.ok_or(ArchiveError::Truncated)?)
     }
 
     /// Decompresses the grain that starts in the sector of its marker.

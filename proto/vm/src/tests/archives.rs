@@ -112,6 +112,33 @@ fn vmdk_is_decoded_only_if_it_is_whole() {
     }
 }
 
+/// The layout is that of `generateVmdkData` in Xen Orchestra's `vmdk-generate.js`.
+#[test]
+fn vmdk_of_xen_orchestra_is_decoded_only_if_it_is_whole() {
+    let disk = disk(3 * CLUSTER_BYTES + 512);
+    let sample = samples::vmdk(&disk);
+    let grains = &sample[..sample.len() - 1536];
+    let sector = |start: &[u8]| [start, &vec![0; 512 - start.len()][..]].concat();
+    let marker = |kind: u8| sector(&[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, kind]);
+    let table = [sector(&[2, 0, 0, 0, 3, 0, 0, 0, 4, 0, 0, 0, 5]), vec![0; 1536]].concat();
+    let tables = [marker(1), table, marker(2), sector(&[9])].concat();
+    let end = [&tables[..], &tables, &marker(3), &sample[..512], &marker(0)].concat();
+
+    for padding in [0, 4096] {
+        let file = [grains, &vec![0; padding], &end].concat();
+        assert!(decode_vmdk(&file).unwrap()[0] == disk, "{padding}");
+        for length in (0..file.len() - 512).step_by(512) {
+            assert!(decode_vmdk(&file[..length]).is_err(), "{length}");
+        }
+        // A hole in a download is no padding, even if it takes the last grain.
+        for start in (1024..grains.len()).step_by(512) {
+            let mut damaged = file.clone();
+            damaged[start..start + 512].fill(0);
+            assert!(decode_vmdk(&damaged).is_err(), "{start}");
+        }
+    }
+}
+
 #[test]
 fn vmdk_that_needs_another_file_is_not_opened() {
     for descriptor in ["parentCID=12345678", "createType=\"monolithicFlat\"\n"] {
