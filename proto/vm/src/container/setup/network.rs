@@ -12,6 +12,10 @@ use super::{GuestFiles, ifupdown, networkd, resolver};
 use crate::Result;
 use crate::container::spec::ContainerSpec;
 
+/// Where the `ifup` of openSUSE's wicked, and that of NetworkManager in RHEL 8, read their files.
+/// Neither reads /etc/network/interfaces.
+const IFCFG_DIRS: [&str; 2] = ["/etc/sysconfig/network", "/etc/sysconfig/network-scripts"];
+
 /// Writes what differs from `old`, which is `None` for a container that is new from an image.
 pub(super) fn apply(
     files: &mut dyn GuestFiles,
@@ -113,7 +117,9 @@ fn edit(
 
 /// Returns the manager that the container is set up to use, or else one that it has.
 fn find_manager(files: &dyn GuestFiles) -> Result<Option<Manager>> {
-    let has_ifupdown = ["/sbin/ifup", "/usr/sbin/ifup"].iter().any(|path| files.exists(path));
+    let has_ifup = ["/sbin/ifup", "/usr/sbin/ifup"].iter().any(|path| files.exists(path));
+    let has_other_ifup = has_ifup && IFCFG_DIRS.iter().any(|path| files.exists(path));
+    let has_ifupdown = has_ifup && !has_other_ifup;
     let has_networkd = networkd::is_installed(files);
     let uses_networkd = has_networkd && networkd::is_in_use(files)?;
     let uses_ifupdown = has_ifupdown && ifupdown::is_in_use(files)?;
@@ -124,7 +130,7 @@ fn find_manager(files: &dyn GuestFiles) -> Result<Option<Manager>> {
         Some(Manager::Networkd)
     } else if has_ifupdown {
         Some(Manager::Ifupdown)
-    } else if has_networkd {
+    } else if has_networkd && !has_other_ifup {
         Some(Manager::Networkd)
     } else {
         None

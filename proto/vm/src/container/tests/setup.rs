@@ -122,6 +122,19 @@ fn set_up(mut files: Files, settings: Value) -> (Files, ContainerSpec) {
     (files, spec)
 }
 
+/// The files are those of lxc-ci's `opensuse.yaml` and `rockylinux.yaml`.
+#[test]
+fn ifup_of_another_network_manager_is_not_taken_for_ifupdown() {
+    let spec = STRICT.spec(json!({"cloud_init": fixed_address()}));
+    for ifcfg in ["/etc/sysconfig/network/ifcfg-eth0", "/etc/sysconfig/network-scripts/ifcfg-eth0"]
+    {
+        let mut files = Files::image(&[("/usr/sbin/ifup", ""), (ifcfg, "BOOTPROTO=dhcp\n")]);
+        let warnings = set_up_new(&mut files, &spec, &entropy()).unwrap().join("; ");
+        assert!(warnings.contains("cannot set its addresses"), "{ifcfg}: {warnings}");
+        assert!(!files.exists(INTERFACES));
+    }
+}
+
 /// Proxmox VE 4515: `LXC_NAME` stayed in /etc/hosts.
 #[test]
 fn each_image_gets_its_name_and_login_and_keeps_none_of_its_own() {
