@@ -57,7 +57,9 @@ fn install(missing: &MissingSoftware, output: Sender<String>) -> Result<(), ApiE
 
 fn to_api_error(error: InstallError) -> ApiError {
     let hint = match error {
-        InstallError::NoManager(_) => "install that yourself, and run `peerage setup` again",
+        InstallError::NoManager(_) | InstallError::NoContainerEngine => {
+            "install that yourself, and run `peerage setup` again"
+        }
         _ => "correct that and run `peerage setup` again, or leave it out with --no-packages",
     };
     ApiError::new(ErrorCode::Failed, error.to_string()).hint(hint)

@@ -85,6 +85,12 @@ pub enum InstallError {
     /// The host has neither apt nor dnf.
     #[error("this host has neither apt nor dnf, and lacks what Debian calls {0}")]
     NoManager(String),
+    /// The distribution has neither Incus nor LXD (Incus's `doc/installing.md`).
+    #[error(
+        "this distribution has no package of Incus: containers need it from another repository \
+         (https://linuxcontainers.org/incus/docs/main/installing/), or LXD from `snap install lxd`"
+    )]
+    NoContainerEngine,
     /// The package manager has failed.
     #[error("cannot install the packages: {0}")]
     Install(String),
@@ -137,18 +143,31 @@ pub fn missing_wireguard(root: &Path) -> Option<&'static str> {
 /// Returns the package of Incus or LXD for the host at `root`, unless it has one of them.
 ///
 /// # Errors
-/// If it has neither, and no known package manager.
+/// If it has neither, and no known package manager, or its distribution has no such package.
 pub fn missing_container_engine(root: &Path) -> Result<Option<&'static str>, InstallError> {
     if has_container_engine(root) {
         return Ok(None);
     }
-    if PackageManager::detect(root).is_none() {
+    let Some(manager) = PackageManager::detect(root) else {
         return Err(InstallError::NoManager("incus".to_owned()));
+    };
+    if manager == PackageManager::Dnf && !root.join("etc/fedora-release").exists() {
+        return Err(InstallError::NoContainerEngine);
     }
-    // Debian 12 has Incus only in its backports.
+
+    // A derivative of Ubuntu has a name of its own, and that of its base in `UBUNTU_CODENAME`.
     let release = fs::read_to_string(root.join("etc/os-release")).unwrap_or_default();
-    let is_bookworm = release.lines().any(|line| line == "VERSION_CODENAME=bookworm");
-    Ok(Some(if is_bookworm { "lxd" } else { "incus" }))
+    for (_, codename) in release.lines().filter_map(|line| line.split_once("_CODENAME=")) {
+        match codename.trim_matches('"') {
+            // Debian 12 has Incus only in its backports.
+            "bookworm" => return Ok(Some("lxd")),
+            "buster" | "bullseye" | "focal" | "jammy" => {
+                return Err(InstallError::NoContainerEngine);
+            }
+            _ => {}
+        }
+    }
+    Ok(Some("incus"))
 }
 
 /// Returns the packages for VMs that an interrupted apt has left unconfigured on this host. Their
@@ -314,6 +333,30 @@ mod tests {
         fs::write(debian.path().join("etc/os-release"), "VERSION_CODENAME=bookworm\n").unwrap();
         assert_eq!(missing_container_engine(debian.path()).unwrap(), Some("lxd"));
         assert_eq!(missing_container_engine(host_with(&["usr/bin/incus"]).path()).unwrap(), None);
+    }
+
+    /// The files are those of the package `lxd-installer` in Ubuntu 24.04.
+    #[test]
+    fn installer_of_the_snap_is_no_container_engine() {
+        let stub = ["usr/sbin/lxd", "usr/lib/systemd/system/lxd-installer.socket"];
+        let ubuntu = host_with(&["usr/bin/apt-get", "var/lib/dpkg/status", stub[0], stub[1]]);
+        assert_eq!(missing_container_engine(ubuntu.path()).unwrap(), Some("incus"));
+        assert!(has_container_engine(host_with(&[stub[0], stub[1], "snap/bin/lxd"]).path()));
+        assert!(has_container_engine(host_with(&[stub[0]]).path()));
+    }
+
+    /// Incus's `doc/installing.md` lists the distributions that have it.
+    #[test]
+    fn distribution_without_incus_is_told_where_to_get_an_engine() {
+        let ubuntu = host_with(&["usr/bin/apt-get", "var/lib/dpkg/status", "etc/os-release"]);
+        let release = "VERSION_CODENAME=virginia\nUBUNTU_CODENAME=jammy\n";
+        fs::write(ubuntu.path().join("etc/os-release"), release).unwrap();
+        for host in [ubuntu, host_with(&["usr/bin/dnf", "etc/rocky-release"])] {
+            let error = missing_container_engine(host.path()).unwrap_err().to_string();
+            assert!(error.contains("snap install lxd"), "{error}");
+        }
+        let fedora = host_with(&["usr/bin/dnf", "etc/fedora-release"]);
+        assert_eq!(missing_container_engine(fedora.path()).unwrap(), Some("incus"));
     }
 
     #[test]

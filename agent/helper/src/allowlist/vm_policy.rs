@@ -164,7 +164,10 @@ pub(crate) fn missing_packages(root: &Path) -> Option<&'static str> {
 
 /// Returns whether the host at `root` has Incus or LXD.
 pub(crate) fn has_container_engine(root: &Path) -> bool {
-    has_any(root, &["usr/bin/incus", "usr/bin/lxd", "usr/sbin/lxd", "snap/bin/lxd"])
+    // Ubuntu's `lxd-installer` has a script of that name, which installs the snap when it is run.
+    let has_stub = has_any(root, &["usr/lib/systemd/system/lxd-installer.socket"]);
+    has_any(root, &["usr/bin/incus", "usr/bin/lxd", "snap/bin/lxd"])
+        || (!has_stub && has_any(root, &["usr/sbin/lxd"]))
 }
 
 /// Returns whether one of these paths exists on the host at `root`.
