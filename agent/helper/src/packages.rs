@@ -68,6 +68,9 @@ const PACKAGES: [Package; 10] = [
 /// The sockets of libvirt's monolithic and modular daemons.
 const LIBVIRT_SOCKETS: [&str; 2] = ["run/libvirt/libvirt-sock", "run/libvirt/virtqemud-sock"];
 
+/// Starts the modular daemon that keeps the keys of Ceph. `virtqemud.service` does not pull it in.
+const SECRETS_UNIT: &str = "virtsecretd.socket";
+
 /// The sockets of Incus and of LXD from a package, each with the unit that listens on it. The snap of
 /// LXD starts by itself.
 const CONTAINER_ENGINES: [(&str, &str); 3] = [
@@ -188,9 +191,30 @@ pub fn unconfigured() -> Vec<&'static str> {
     names
 }
 
-/// Returns whether libvirt has its socket on the host at `root`.
+/// Returns whether libvirt has its sockets on the host at `root`.
 pub fn is_libvirt_started(root: &Path) -> bool {
-    has_any(root, &LIBVIRT_SOCKETS)
+    let lacks_secrets = has_any(root, &["run/libvirt/virtqemud-sock"])
+        && libvirt_units(root).contains(&SECRETS_UNIT)
+        && !has_any(root, &["run/libvirt/virtsecretd-sock"]);
+    has_any(root, &LIBVIRT_SOCKETS) && !lacks_secrets
+}
+
+/// Returns the units of libvirt that the host at `root` needs.
+fn libvirt_units(root: &Path) -> Vec<&'static str> {
+    let unit_dir = root.join(UNIT_DIRS[0]);
+    if !unit_dir.join("virtqemud.service").exists() {
+        return vec!["libvirtd.service", "libvirtd.socket", "libvirtd-ro.socket"];
+    }
+    let mut units = vec![
+        "virtqemud.service",
+        "virtqemud-ro.socket",
+        "virtstoraged.socket",
+        "virtnetworkd.socket",
+    ];
+    if unit_dir.join(SECRETS_UNIT).exists() {
+        units.push(SECRETS_UNIT);
+    }
+    units
 }
 
 /// Returns the socket unit of Incus or LXD on the host at `root`, if one is installed and neither listens.
@@ -240,13 +264,7 @@ pub async fn install(
 /// # Errors
 /// If systemd refuses.
 pub async fn start_libvirt() -> Result<(), InstallError> {
-    let is_modular = Path::new("/usr/lib/systemd/system/virtqemud.service").exists();
-    let units: &[&str] = if is_modular {
-        &["virtqemud.service", "virtqemud-ro.socket", "virtstoraged.socket", "virtnetworkd.socket"]
-    } else {
-        &["libvirtd.service", "libvirtd.socket", "libvirtd-ro.socket"]
-    };
-    enable_and_start(units).await.map_err(InstallError::Start)
+    enable_and_start(&libvirt_units(Path::new("/"))).await.map_err(InstallError::Start)
 }
 
 /// Enables and starts the socket of Incus or LXD, unless one of them listens.
@@ -370,6 +388,22 @@ mod tests {
         fs::remove_file(&socket).unwrap();
         let _listener = std::os::unix::net::UnixListener::bind(socket).unwrap();
         assert_eq!(stopped_container_engine(host.path()), None);
+    }
+
+    /// The names are those in libvirt's `docs/daemons.rst`.
+    #[test]
+    fn modular_libvirt_is_started_only_with_its_daemon_for_secrets() {
+        let host = host_with(&[
+            "usr/lib/systemd/system/virtqemud.service",
+            "usr/lib/systemd/system/virtsecretd.socket",
+            "run/libvirt/virtqemud-sock",
+        ]);
+        assert!(libvirt_units(host.path()).contains(&"virtsecretd.socket"));
+        assert!(!is_libvirt_started(host.path()));
+
+        fs::write(host.path().join("run/libvirt/virtsecretd-sock"), "").unwrap();
+        assert!(is_libvirt_started(host.path()));
+        assert!(is_libvirt_started(host_with(&["run/libvirt/libvirt-sock"]).path()));
     }
 
     #[test]
