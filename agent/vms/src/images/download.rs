@@ -8,6 +8,7 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::{Path, Replica};
 use peerage_egress::{DownloadRules, DownloadUrl, Egress};
 use peerage_guest::vm::ImageImport;
+use peerage_guest::vm::architecture::Architecture;
 use peerage_jobs::{Completion, JobContext};
 use peerage_node::membership::Membership;
 use peerage_settings::effective_fields;
@@ -55,7 +56,7 @@ impl BuildLookup {
             let message = format!("cannot download the index {url}: {}", error.message);
             ApiError::new(error.code, message)
         })?;
-        self.entry.find_build(&index, mirror).ok_or_else(|| {
+        self.entry.find_build(&index, Architecture::HOST, mirror).ok_or_else(|| {
             let message = format!("the index {url} does not list {}", self.entry.title);
             ApiError::new(ErrorCode::NotFound, message)
         })

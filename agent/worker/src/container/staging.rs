@@ -6,6 +6,7 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use peerage_guest::vm::architecture::Architecture;
 use peerage_guest::vm::container::PROJECT;
 use peerage_guest::vm::{ByteSize, VmDetails};
 use peerage_vm::container::tar::{Entry, EntryKind, Extent, TarWriter};
@@ -199,7 +200,7 @@ impl Containers<'_> {
     /// Returns the fingerprint of an image without files. LXD 5.0 cannot mount a volume for its
     /// files unless that has a root directory, which only an image gives it.
     fn provide_empty_image(&self) -> Result<String> {
-        let image = empty_image().at("image")?;
+        let image = empty_image(Architecture::HOST).at("image")?;
         let fingerprint = data_encoding::HEXLOWER.encode(digest(&SHA256, &image).as_ref());
         let _lock = lock_names(self.worker)?;
         let path = format!("/1.0/images/{fingerprint}?project={PROJECT}");
@@ -215,13 +216,13 @@ impl Containers<'_> {
     }
 }
 
-fn empty_image() -> io::Result<Vec<u8>> {
-    const METADATA: &str = "architecture: x86_64\ncreation_date: 1\n";
-    let size = METADATA.len() as u64;
+fn empty_image(architecture: Architecture) -> io::Result<Vec<u8>> {
+    let metadata = format!("architecture: {}\ncreation_date: 1\n", architecture.kernel_name());
+    let size = metadata.len() as u64;
     let file = EntryKind::File { size, extents: vec![Extent { offset: 0, length: size }] };
     let mut archive = TarWriter::new(Vec::new());
     archive.begin(&entry("metadata.yaml", file))?;
-    archive.write_all(METADATA.as_bytes())?;
+    archive.write_all(metadata.as_bytes())?;
     archive.begin(&entry("rootfs/", EntryKind::Directory))?;
     archive.finish()
 }
@@ -236,5 +237,22 @@ fn entry(path: &str, kind: EntryKind) -> Entry {
         modified_s: 1,
         modified_ns: 0,
         attributes: Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The engine refuses an instance whose architecture its host lacks. The names are those in LXD's
+    /// `doc/architectures.md`.
+    #[test]
+    fn empty_image_has_the_architecture_of_its_host() {
+        for (architecture, name) in
+            [(Architecture::Amd64, "x86_64"), (Architecture::Arm64, "aarch64")]
+        {
+            let image = empty_image(architecture).unwrap();
+            assert!(String::from_utf8_lossy(&image).contains(&format!("architecture: {name}\n")));
+        }
     }
 }

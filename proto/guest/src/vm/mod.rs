@@ -5,6 +5,7 @@
 //! root can write.
 
 pub mod addresses;
+pub mod architecture;
 mod backup;
 mod capabilities;
 pub mod catalog;

@@ -4,6 +4,7 @@
 //! differences, so a setting that is unknown here cannot be lost silently.
 
 use peerage_firewall::Rule;
+use peerage_guest::vm::architecture::Architecture;
 use peerage_guest::vm::container::{DEFAULT_DISK, DEFAULT_MEMORY};
 use peerage_guest::vm::import::pve_config::{Properties, PveConfig, parse_flag};
 use peerage_guest::vm::import::{ImportOptions, NO_NETWORK, SourceNic, SourceVm};
@@ -90,10 +91,10 @@ impl ForeignContainer {
             });
         }
         if let Some(arch) = config.settings.remove("arch")
-            && !["amd64", "i386"].contains(&arch.as_str())
+            && !Architecture::HOST.runs(&arch)
         {
             let arch = printable(arch);
-            let reason = format!("the container is for {arch}, and peerage runs only x86-64");
+            let reason = format!("the container is for {arch}, which this node cannot run");
             summary.obstacles.insert("arch".to_owned(), reason);
         }
         Ok(Self { summary, config, notes, firewall: ForeignFirewall::default(), differences })

@@ -10,6 +10,8 @@ pub(crate) mod checksum;
 
 use peerage_inventory::Kind;
 
+use super::architecture::Architecture;
+
 /// A cloud image that a vendor publishes.
 #[derive(Debug, PartialEq, Eq)]
 pub struct CatalogEntry {
@@ -125,7 +127,7 @@ macro_rules! container {
             title: $title,
             user: "root",
             needs_x86_64_v3: false,
-            directory: concat!("images.linuxcontainers.org/images/", $release, "/amd64/default"),
+            directory: concat!("images.linuxcontainers.org/images/", $release),
             file: "",
             checksum_file: "",
         }
@@ -171,16 +173,22 @@ impl CatalogEntry {
 
     /// Finds the newest build of a container's image. Each line of the `index` ends with the path of
     /// one build, as in `debian;trixie;amd64;default;BUILD;/images/debian/trixie/amd64/default/BUILD/`.
-    pub fn find_build(&self, index: &str, mirror: Option<&str>) -> Option<ContainerBuild> {
-        let parent = format!("{}/", self.directory.strip_prefix(CONTAINER_SERVER)?);
+    pub fn find_build(
+        &self,
+        index: &str,
+        architecture: Architecture,
+        mirror: Option<&str>,
+    ) -> Option<ContainerBuild> {
+        let variant = format!("{}/default", architecture.debian_name());
+        let parent = format!("{}/{variant}/", self.directory.strip_prefix(CONTAINER_SERVER)?);
         let paths = index.lines().filter_map(|line| line.trim().rsplit(';').next());
         let build = paths.filter_map(|path| path.strip_prefix(&parent)?.strip_suffix('/')).max()?;
         if !build.chars().all(|c| c.is_ascii_digit() || "_:".contains(c)) {
             return None;
         }
         Some(ContainerBuild {
-            url: self.url_of(&format!("{build}/rootfs.tar.xz"), mirror),
-            checksum_url: self.url_of(&format!("{build}/SHA256SUMS"), mirror),
+            url: self.url_of(&format!("{variant}/{build}/rootfs.tar.xz"), mirror),
+            checksum_url: self.url_of(&format!("{variant}/{build}/SHA256SUMS"), mirror),
         })
     }
 
@@ -191,7 +199,7 @@ impl CatalogEntry {
     }
 
     /// Returns the address of the image, at its vendor or on a mirror. For a container, that is the
-    /// directory with its builds.
+    /// directory with its builds for all architectures.
     pub fn url(&self, mirror: Option<&str>) -> String {
         self.url_of(self.file, mirror)
     }
@@ -296,9 +304,12 @@ mod tests {
                      alpine;3.24;amd64;default;x;/images/alpine/3.24/amd64/default/../../x/\n";
         let debian = find("debian-13").unwrap().for_kind(Kind::Container).unwrap();
         let dir = "https://images.linuxcontainers.org/images/debian/trixie/amd64/default/2_05:24";
-        assert_eq!(debian.find_build(index, None).unwrap().url, format!("{dir}/rootfs.tar.xz"));
+        let build = debian.find_build(index, Architecture::Amd64, None).unwrap();
+        assert_eq!(build.url, format!("{dir}/rootfs.tar.xz"));
+        let build = debian.find_build(index, Architecture::Arm64, None).unwrap();
+        assert!(build.checksum_url.ends_with("/trixie/arm64/default/9/SHA256SUMS"), "{build:?}");
         for name in ["alpine-3.24-container", "debian-12-container"] {
-            assert_eq!(find(name).unwrap().find_build(index, None), None);
+            assert_eq!(find(name).unwrap().find_build(index, Architecture::Amd64, None), None);
         }
         assert_eq!(find_origin(&debian.stored_name()), None);
     }

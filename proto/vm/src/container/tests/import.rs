@@ -53,7 +53,7 @@ fn container_keeps_its_settings_and_each_loss_needs_consent() {
 
 #[test]
 fn other_architecture_is_refused_until_it_is_dropped() {
-    let config = CONFIG.replace("amd64", "arm64");
+    let config = CONFIG.replace("amd64", "riscv64");
     assert_refused(import(&config, &[]), "--drop arch");
     import(&config, &["arch".to_owned()]).unwrap();
 }

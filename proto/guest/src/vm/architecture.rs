@@ -1,0 +1,36 @@
+//! The architectures on which containers run. Unlike a VM, a container cannot be emulated.
+
+/// An instruction set for which peerage has packages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Architecture {
+    /// x86-64.
+    Amd64,
+    /// 64-bit Arm.
+    Arm64,
+}
+
+impl Architecture {
+    /// That of this host.
+    pub const HOST: Self = if cfg!(target_arch = "aarch64") { Self::Arm64 } else { Self::Amd64 };
+
+    /// Returns Debian's name, which Proxmox VE and the server of images use.
+    pub fn debian_name(self) -> &'static str {
+        match self {
+            Self::Amd64 => "amd64",
+            Self::Arm64 => "arm64",
+        }
+    }
+
+    /// Returns the kernel's name, which Incus and LXD use.
+    pub fn kernel_name(self) -> &'static str {
+        match self {
+            Self::Amd64 => "x86_64",
+            Self::Arm64 => "aarch64",
+        }
+    }
+
+    /// Returns whether it runs the programs of the architecture that Debian calls `name`.
+    pub fn runs(self, name: &str) -> bool {
+        name == self.debian_name() || (self == Self::Amd64 && name == "i386")
+    }
+}
