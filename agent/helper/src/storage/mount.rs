@@ -301,9 +301,24 @@ async fn start_mount_unit(unit: &MountUnit) -> Result<(), StorageError> {
     let begun = SystemTime::now();
     if run_systemctl(&["start", &unit.name]).await.is_err() {
         let message = mount_failure_message("mounted", &unit.name, begun).await;
-        return Err(StorageError::Unit(with_remedy(message)));
+        let message = with_remedy(message);
+        let kernel = rustix::system::uname().release().to_string_lossy().into_owned();
+        return Err(StorageError::Unit(with_key_hint(
+            message,
+            unit.credentials.as_deref(),
+            &kernel,
+        )));
     }
     Ok(())
+}
+
+/// Adds what a CephFS key needs of the kernel, whose own error does not name the key's type.
+fn with_key_hint(message: String, credentials: Option<&str>, kernel: &str) -> String {
+    let major: Option<u32> = kernel.split('.').next().and_then(|major| major.parse().ok());
+    if major >= Some(7) || !credentials.is_some_and(super::ceph::probe::is_aes256k) {
+        return message;
+    }
+    format!("{message}; its key has the type aes256k, which needs Linux 7.0 or later")
 }
 
 /// A mount unit that peerage manages.
@@ -468,4 +483,21 @@ async fn run_quietly(program: &str, args: &[&str]) -> Result<String, CommandErro
     let args = [program].into_iter().chain(args.iter().copied()).map(str::to_owned);
     let command = Command { run: args.collect(), timeout: Some(2 * MOUNT_SECONDS) };
     run_command(program, &command, RunOptions { is_quiet: true, ..RunOptions::default() }).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The key starts with the type 2, `CEPH_CRYPTO_AES256KRB5` in the kernel's `ceph_fs.h`.
+    #[test]
+    fn failed_mount_with_a_new_type_of_key_names_the_kernel_that_it_needs() {
+        assert!(
+            with_key_hint("failed".to_owned(), Some("AgAAAAAA"), "6.12.0").contains("Linux 7.0")
+        );
+        assert_eq!(with_key_hint("failed".to_owned(), Some("AgAAAAAA"), "7.0.0"), "failed");
+        for credentials in [Some("AQAAAAAA"), Some("username=a\n"), None] {
+            assert_eq!(with_key_hint("failed".to_owned(), credentials, "6.12.0"), "failed");
+        }
+    }
 }

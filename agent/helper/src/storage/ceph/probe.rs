@@ -37,7 +37,7 @@ pub(crate) fn probe(
 
     let monitor_map: Value = match client.query(&["ceph", "mon", "dump"]) {
         Ok(monitor_map) => monitor_map,
-        Err(error) => return Err(explain_login_failure(error, username, key.is_some())),
+        Err(error) => return Err(explain_login_failure(error, username, key)),
     };
     if let Some(id) = id {
         match key {
@@ -62,15 +62,26 @@ pub(crate) fn probe(
     Ok(PoolStatus { usage, problems, provisioned })
 }
 
-fn explain_login_failure(error: CephError, username: &str, has_key: bool) -> StorageError {
+fn explain_login_failure(error: CephError, username: &str, key: Option<&str>) -> StorageError {
     if let Some(name) = username.strip_prefix("client.") {
         StorageError::Invalid(format!("`username` must be without `client.`: set it to {name}"))
-    } else if !has_key && error.kind == CephErrorKind::NoMonitors {
+    } else if key.is_some_and(is_aes256k) && error.kind == CephErrorKind::NoMonitors {
+        // An older client only logs that it cannot parse the key, and then fails as without monitors.
+        StorageError::Unreachable(format!(
+            "{why}; a key of the type aes256k also needs Ceph 19.2.6, 20.2.4 or later on this host",
+            why = to_storage_error(error)
+        ))
+    } else if key.is_none() && error.kind == CephErrorKind::NoMonitors {
         let why = "Ceph is unreachable, or needs a key: check `monhost`, and set `keyring=@FILE`";
         StorageError::Unreachable(why.into())
     } else {
         to_storage_error(error)
     }
+}
+
+/// Returns whether a key has the type `CEPH_CRYPTO_AES256KRB5` of `ceph_fs.h`, in its first two bytes.
+pub(crate) fn is_aes256k(key: &str) -> bool {
+    BASE64.decode(key.as_bytes()).is_ok_and(|bytes| bytes.starts_with(&[2, 0]))
 }
 
 fn to_storage_error(error: CephError) -> StorageError {
@@ -147,4 +158,26 @@ fn list_monitors(monitor_map: &Value) -> String {
 
 fn is_plain(text: &str) -> bool {
     text.chars().all(|c| c.is_ascii_alphanumeric() || ".:[]".contains(c))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// ceph-csi 6493 has the output of an older client with such a key.
+    #[test]
+    fn failed_login_with_a_new_type_of_key_names_the_client_that_it_needs() {
+        for (key_type, secret_bytes, is_named) in [(1, 16, false), (2, 32, true)] {
+            let header = [key_type, 0, 0, 0, 0, 0, 0, 0, 0, 0, secret_bytes, 0];
+            let key = BASE64.encode(&[&header[..], &vec![7; secret_bytes.into()]].concat());
+            let error = CephError::from_output("ceph", Some(1), "failed to fetch mon config");
+            let message = explain_login_failure(error, "vms", Some(&key)).to_string();
+            assert_eq!(message.contains("aes256k"), is_named, "{message}");
+            assert!(message.contains("`keyring`"), "{message}");
+
+            let denied = CephError::from_output("ceph", Some(13), "Error EACCES: access denied");
+            let message = explain_login_failure(denied, "vms", Some(&key)).to_string();
+            assert_eq!(message, "ceph: Error EACCES: access denied");
+        }
+    }
 }
