@@ -12,7 +12,7 @@ use crate::models::DiskBus;
 use crate::rbd;
 use crate::render::{Q35_MEMORY_IN_40_BITS, SEED_ALIAS};
 use crate::spec::CDS_MAX;
-use crate::xml::{exists, find, parse_at, select, value};
+use crate::xml::{exists, find, has, parse_at, select, value};
 
 /// The children that an element may have. An element that is not listed may have no children.
 const CHILDREN: &[(&str, &str)] = &[
@@ -254,7 +254,9 @@ fn collect_setting_obstacles(root: Node<'_, '_>, obstacles: &mut Vec<String>) {
     }
     // A spec has no such setting. It only widens the addresses of a VM that needs that.
     let memory_kib: u64 = parse_at(root, "memory").unwrap_or(0);
-    let needs_wide_addresses = memory_kib > Q35_MEMORY_IN_40_BITS.0 / 1024;
+    let needs_wide_addresses = memory_kib > Q35_MEMORY_IN_40_BITS.0 / 1024
+        || (exists(root, "metadata/passthrough")
+            && has(root, "cpu/maxphysaddr", "mode", "passthrough"));
     if exists(root, "cpu/maxphysaddr") && !needs_wide_addresses {
         obstacles.push("<cpu><maxphysaddr>".to_owned());
     }

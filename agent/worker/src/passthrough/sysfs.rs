@@ -14,6 +14,9 @@ use super::host_use::HostUse;
 const PCI_DEVICES: &str = "sys/bus/pci/devices";
 const USB_DEVICES: &str = "sys/bus/usb/devices";
 
+/// The number of a function's own BARs. Its ROM and those of its virtual functions follow them.
+const BARS: usize = 6;
+
 /// The `bDeviceClass` of a USB hub.
 const HUB_CLASS: u32 = 9;
 
@@ -67,7 +70,10 @@ fn read_devices(root: &Path, host_use: &HostUse) -> Result<Inventory> {
     for path in entries(&root.join(PCI_DEVICES))? {
         pci.extend(read_function(&path, host_use));
     }
-    Ok(Inventory { missing: Vec::new(), pci, usb: read_peripherals(root, host_use)? })
+    let usb = read_peripherals(root, host_use)?;
+    let has_amd_cpu =
+        read_text(&root.join("proc/cpuinfo")).is_some_and(|text| text.contains("AuthenticAMD"));
+    Ok(Inventory { missing: Vec::new(), pci, usb, has_amd_cpu })
 }
 
 fn read_peripherals(root: &Path, host_use: &HostUse) -> Result<Vec<Peripheral>> {
@@ -88,8 +94,25 @@ fn read_function(link: &Path, host_use: &HostUse) -> Option<Function> {
         driver: link_name(&path.join("driver")),
         group: link_name(&path.join("iommu_group")).and_then(|name| name.parse().ok()),
         is_virtual: path.join("physfn").is_symlink(),
+        bar_bytes: read_bar_bytes(&path),
         host_use: host_use.of_device(&path),
     })
+}
+
+/// Adds up a function's BARs. Each is a line of `resource` with its first and its last address.
+fn read_bar_bytes(function: &Path) -> u64 {
+    let resources = read_text(&function.join("resource")).unwrap_or_default();
+    let mut total = 0_u64;
+    for line in resources.lines().take(BARS) {
+        let mut numbers =
+            line.split(' ').map(|word| u64::from_str_radix(word.trim_start_matches("0x"), 16));
+        if let (Some(Ok(first)), Some(Ok(last))) = (numbers.next(), numbers.next())
+            && last > first
+        {
+            total = total.saturating_add(last - first).saturating_add(1);
+        }
+    }
+    total
 }
 
 /// Returns `None` for a hub, and for an interface of a device, which has no ID.

@@ -3,6 +3,7 @@
 //! A definition holds host addresses, and can be older than the hardware or the allowlist. So every
 //! start resolves the names again, and is refused unless the definition has exactly the result.
 
+use peerage_guest::vm::ByteSize;
 use peerage_guest::vm::passthrough::{DeviceMapping, DeviceMappings, DeviceName, PciSelector};
 
 use super::domain::DomainDevices;
@@ -19,6 +20,8 @@ pub struct Assignment<'h> {
     pub functions: Vec<&'h Function>,
     /// The file that replaces the option ROM of its first function.
     pub rom: Option<&'h str>,
+    /// The addresses that UEFI has for all devices of a VM with a named CPU on this host.
+    pub default_window: ByteSize,
 }
 
 /// The devices of a host, with the names that root has given them.
@@ -44,7 +47,8 @@ impl<'h> NamedInventory<'h> {
         check_kind(device, mapping)?;
         let DeviceMapping::Pci { address, id, rom } = mapping else { return Ok(None) };
         let functions = self.inventory.resolve_pci(name, *address, *id)?;
-        Ok(Some(Assignment { device, functions, rom: rom.as_deref() }))
+        let default_window = self.inventory.default_pci_window();
+        Ok(Some(Assignment { device, functions, rom: rom.as_deref(), default_window }))
     }
 
     /// Checks that each device of a domain is in the spec, and is what its name stands for now.

@@ -4,6 +4,7 @@
 //! one member can reach the others, so VFIO gives out only groups in which no member has a driver
 //! of the host (the kernel's `driver-api/vfio.rst`).
 
+use peerage_guest::vm::ByteSize;
 use peerage_guest::vm::passthrough::{
     DeviceId, DeviceMapping, DeviceMappings, DeviceName, PciSelector, UsbSelector,
 };
@@ -26,6 +27,8 @@ pub struct Inventory {
     pub pci: Vec<Function>,
     /// The USB devices except hubs, by port.
     pub usb: Vec<Peripheral>,
+    /// Whether the processor is from AMD, which its guests then see too.
+    pub has_amd_cpu: bool,
 }
 
 /// A PCI function.
@@ -43,6 +46,8 @@ pub struct Function {
     pub group: Option<u32>,
     /// Whether it is a virtual function of SR-IOV.
     pub is_virtual: bool,
+    /// The size of its base address registers (BARs) together, in bytes.
+    pub bar_bytes: u64,
     /// How the host uses it, or a disk or a network interface behind it.
     pub host_use: Option<String>,
 }
@@ -102,6 +107,12 @@ pub fn find_mapping<'m>(
 }
 
 impl Inventory {
+    /// Returns the size of the PCI window that OVMF gives a guest with QEMU's default of 40 address bits.
+    /// It trusts that width only on AMD (`PlatformAddressWidthFromCpuid` in its `MemDetect.c`).
+    pub(super) fn default_pci_window(&self) -> ByteSize {
+        ByteSize::gib(if self.has_amd_cpu { 128 } else { 32 })
+    }
+
     /// Returns the functions at an address. A card does not include its virtual functions, which
     /// can share its slot.
     pub fn functions(&self, selector: PciSelector) -> Vec<&Function> {

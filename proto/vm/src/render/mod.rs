@@ -112,7 +112,7 @@ fn domain_element(spec: &VmSpec, seed_path: &str, assignments: &[Assignment<'_>]
         .children(IoThreads::of(spec).map(|threads| threads.to_element()))
         .children(sysinfo_element(&settings.smbios))
         .children([os_element(platform), features_element(platform)])
-        .children([cpu_element(platform), clock_element(platform)])
+        .children([cpu_element(platform, assignments), clock_element(platform)])
         .markup_if(!settings.has(Quirk::Suspend), NO_SUSPEND)
         .child(devices)
 }

@@ -42,7 +42,7 @@ pub(super) fn usb_device_controller(spec: &VmSpec) -> Option<Element> {
 /// Returns a `<hostdev>` for each function. The functions of a card share a slot, because drivers
 /// of GPUs and of some network cards look for their siblings there.
 pub(super) fn pci_hostdevs(spec: &VmSpec, assignment: &Assignment<'_>) -> Vec<Element> {
-    let Assignment { device, functions, rom } = assignment;
+    let Assignment { device, functions, rom, .. } = assignment;
     let [bus, slot, first_function] = device.address;
     let mut hostdevs = Vec::new();
     for (function, number) in functions.iter().zip(0_u8..) {
@@ -69,6 +69,13 @@ pub(super) fn pci_hostdevs(spec: &VmSpec, assignment: &Assignment<'_>) -> Vec<El
         hostdevs.push(hostdev);
     }
     hostdevs
+}
+
+/// Returns whether the devices fill the PCI window of a named CPU. The VM's own devices need some too.
+pub(super) fn fills_pci_window(assignments: &[Assignment<'_>]) -> bool {
+    let functions = assignments.iter().flat_map(|assignment| &assignment.functions);
+    let bar_bytes = functions.map(|function| function.bar_bytes).fold(0, u64::saturating_add);
+    assignments.first().is_some_and(|first| bar_bytes >= first.default_window.0)
 }
 
 /// Returns the element that sets QEMU's `x-vga`, for which libvirt has no attribute. As in Proxmox

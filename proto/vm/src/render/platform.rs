@@ -3,8 +3,10 @@
 use peerage_guest::vm::hardware::{Enlightenment, HyperV, SMBIOS_STRINGS, Smbios};
 use peerage_guest::vm::{ByteSize, Firmware};
 
+use super::passthrough::fills_pci_window;
 use crate::host::capabilities::enlightenment_name;
 use crate::models::{CpuModel, LEVEL_BASE_MODEL};
+use crate::passthrough::Assignment;
 use crate::quirks::Quirk;
 use crate::spec::{FirmwareFile, Platform};
 use crate::xml::{Element, element};
@@ -124,7 +126,7 @@ pub(super) fn clock_element(platform: &Platform) -> Element {
         .markup_if(has_hyperv_clock, "<timer name='hypervclock' present='yes'/>")
 }
 
-pub(super) fn cpu_element(platform: &Platform) -> Element {
+pub(super) fn cpu_element(platform: &Platform, assignments: &[Assignment<'_>]) -> Element {
     let settings = &platform.settings;
     let cpu = match &platform.cpu {
         CpuModel::Host => element("cpu").set("mode", "host-passthrough"),
@@ -152,7 +154,7 @@ pub(super) fn cpu_element(platform: &Platform) -> Element {
         .set("cores", platform.cores / sockets_times_threads)
         .set("threads", settings.threads);
     cpu.child(topology)
-        .children(address_width_element(platform))
+        .children(address_width_element(platform, assignments))
         .children(features)
         .children(settings.numa.then(|| numa_element(platform)))
 }
@@ -168,9 +170,17 @@ fn custom_cpu(model: &str) -> Element {
 
 /// Widens the physical addresses of a VM that could not start otherwise. The host's own CPU has
 /// the host's width.
-fn address_width_element(platform: &Platform) -> Option<Element> {
+fn address_width_element(platform: &Platform, assignments: &[Assignment<'_>]) -> Option<Element> {
+    if platform.cpu == CpuModel::Host {
+        return None;
+    }
+    // OVMF makes its PCI window an eighth of the addresses. Such a VM never migrates while it runs.
+    if platform.kvm && platform.firmware != Firmware::Bios && fills_pci_window(assignments) {
+        return Some(element("maxphysaddr").set("mode", "passthrough"));
+    }
+
     let limit = if platform.is_q35() { Q35_MEMORY_IN_40_BITS } else { I440FX_MEMORY_IN_40_BITS };
-    if platform.memory <= limit || platform.cpu == CpuModel::Host {
+    if platform.memory <= limit {
         return None;
     }
     let space = platform.memory.0.saturating_add(ADDRESS_SPACE_OVERHEAD.0);

@@ -22,6 +22,7 @@ pub(super) fn test_devices() -> NamedInventory<'static> {
             driver: None,
             group: Some(group),
             is_virtual: false,
+            bar_bytes: 0,
             host_use: None,
         };
         let pci = vec![

@@ -2,6 +2,7 @@
 
 use peerage_guest::vm::{VmId, VmOutcome};
 use peerage_vm::Result;
+use peerage_vm::domain::Domain;
 use peerage_vm::passthrough::DomainDevices;
 use serde_json::json;
 
@@ -22,6 +23,36 @@ impl DeviceHost {
         let spec = self.host.spec(name);
         let devices = self.defined_devices(&spec.id);
         check_start(worker.system.as_ref(), &worker.policy.devices, &spec, &devices)
+    }
+}
+
+/// The windows are those of `PlatformDynamicMmioWindow` in OVMF's `MemDetect.c`.
+#[test]
+fn gpu_that_fills_the_pci_window_of_uefi_gets_the_address_width_of_the_host() {
+    for (vendor, os, bar_gib, is_widened) in [
+        ("GenuineIntel", "windows", 16_u64, false),
+        ("GenuineIntel", "windows", 32, true),
+        ("GenuineIntel", "linux", 32, false),
+        ("AuthenticAMD", "windows", 64, false),
+        ("AuthenticAMD", "windows", 128, true),
+    ] {
+        let mut site = DeviceHost::new();
+        site.sysfs.write("proc/cpuinfo", &format!("vendor_id\t: {vendor}"));
+        let first = 1_u64 << 40;
+        let last = first + (bar_gib << 30) - 1;
+        let resources = format!("0x0 0x0 0x0\n{first:#018x} {last:#018x} 0x000000000014220c");
+        site.sysfs.write("sys/bus/pci/devices/0000:01:00.0/resource", &resources);
+        site.name("gpu", "01:00").unwrap();
+
+        let id = site.host.create("web", os, &["dir"]);
+        site.change(&id, json!({"add_devices": [{"name": "gpu"}]})).unwrap();
+        let xml = site.definition(&id);
+        assert_eq!(xml.contains("<maxphysaddr"), is_widened, "{vendor} {bar_gib}: {xml}");
+        assert!(Domain::parse(&xml).unwrap().obstacles.is_empty(), "{xml}");
+
+        // The width is no change outside peerage, and goes with the device.
+        site.change(&id, json!({"remove_devices": ["gpu"]})).unwrap();
+        assert!(!site.definition(&id).contains("<maxphysaddr"));
     }
 }
 
