@@ -18,6 +18,7 @@ pub mod cluster;
 pub mod cluster_backups;
 pub mod description;
 mod deserializers;
+pub mod diagnosis;
 pub mod duplex;
 pub mod encoding;
 pub mod error;

@@ -1,292 +1,62 @@
-//! The checks of `peerage doctor` that concern the whole cluster.
+//! Collects what `peerage doctor` checks about the whole cluster.
 
-use std::collections::BTreeMap;
-use std::num::NonZeroU32;
 use std::time::UNIX_EPOCH;
 
-use peerage_api::Since;
-use peerage_api::certs::{Cert, CertState, ListCerts};
-use peerage_api::cluster::former_nodes::{FormerNodes, ListFormerNodes};
-use peerage_api::cluster::members::{ListMembers, Member, MemberState, NoticeTopic};
+use peerage_api::ApiResult;
+use peerage_api::certs::ListCerts;
+use peerage_api::cluster::former_nodes::ListFormerNodes;
+use peerage_api::cluster::members::ListMembers;
 use peerage_api::cluster::node::Status;
-use peerage_api::cluster_backups::schedule::{GetBackupSchedule, ScheduledBackups};
-use peerage_api::guests::backups::BACKUP_NOTICE;
-use peerage_api::guests::health::VM_HEALTH_HINT;
-use peerage_api::guests::migration::IN_DOUBT_NOTICE;
-use peerage_api::monitor::doctor::{Finding, Level};
-use peerage_api::monitor::tasks::{ListTasks, TaskPage, TaskStatus};
+use peerage_api::cluster_backups::schedule::GetBackupSchedule;
+use peerage_api::diagnosis::{self, ClusterAnswers};
+use peerage_api::guests::backups::{GetBackupCoverage, ListBackupJobs};
+use peerage_api::guests::failover::GetFailover;
+use peerage_api::monitor::doctor::Finding;
 use peerage_api::settings::approvals::ListPendingApprovals;
 use peerage_api::settings::impact::ListImpact;
 
-use super::backup_jobs::check_backup_jobs;
-use super::failover::check_failover;
-use super::not_checked;
 use crate::Client;
-
-const DAY_MS: u64 = 86_400_000;
-
-/// A backup is reported when it is older than this many days.
-const BACKUP_DAYS_MAX: u64 = 30;
-
-/// A certificate that ends soon is a failure instead of a warning when it has fewer days left.
-const CERT_DAYS_MIN: u64 = 7;
-
-/// Reports the VMs whose storage or network is gone, or is somewhere else.
-async fn check_vm_settings(client: &Client) -> Vec<Finding> {
-    match client.call(&ListImpact::default()).await {
-        Ok(impacts) => impacts
-            .into_iter()
-            .map(|impact| Finding::warning("vms", impact.message, impact.hint))
-            .collect(),
-        Err(error) => vec![not_checked("the storages and networks of VMs", &error)],
-    }
-}
 
 pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Finding> {
     if status.datacenter.is_none() {
         return vec![Finding::ok("members", "this node is not in a cluster")];
     }
-    let list_last_backup = ListTasks {
-        action: Some("cluster.backup".to_owned()),
-        status: Some(TaskStatus::Ok),
-        // A backup from a clock that was ahead would look recent until its date.
-        until: Some(Since::At(now_ms() + DAY_MS)),
-        limit: Some(NonZeroU32::MIN),
-        ..ListTasks::default()
-    };
+    let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+    let list_last_backup = diagnosis::list_last_backup(now_ms);
     let list_certs = ListCerts::default();
     let list_approvals = ListPendingApprovals::default();
-    let (members, certs, approvals, backups, schedule, former_nodes, jobs, failover, vm_settings) = tokio::join!(
+    let get_failover = GetFailover::default();
+    let list_impact = ListImpact::default();
+    let fetch_jobs = async {
+        let jobs = client.call(&ListBackupJobs {}).await?;
+        if !jobs.iter().any(|job| job.enabled) {
+            return ApiResult::Ok(None);
+        }
+        Ok(Some((jobs, client.call(&GetBackupCoverage::default()).await?)))
+    };
+    let (members, certs, approvals, backups, schedule, former_nodes, jobs, failover, impacts) = tokio::join!(
         client.call(&ListMembers {}),
         client.call(&list_certs),
         client.call(&list_approvals),
         client.call(&list_last_backup),
         client.call(&GetBackupSchedule {}),
         client.call(&ListFormerNodes {}),
-        check_backup_jobs(client),
-        check_failover(client),
-        check_vm_settings(client)
+        fetch_jobs,
+        client.call(&get_failover),
+        client.call(&list_impact)
     );
-
-    let unapproved = approvals.map(|approvals| {
-        approvals.iter().map(|approval| unapproved_finding(&approval.path)).collect()
-    });
-    let schedule = schedule.map(|schedule| schedule.map(check_schedule).unwrap_or_default());
-    let former_nodes =
-        former_nodes.map(|documents| documents.iter().map(former_nodes_finding).collect());
-    let results = [
-        ("members", members.map(|members| check_members(&members))),
-        ("certificates", certs.map(|certs| check_certs(&certs))),
-        ("secrets", unapproved),
-        ("backup", backups.map(|page| vec![check_backup(&page)])),
-        ("the backup jobs", jobs),
-        ("failover", failover),
-        ("the schedule of backups", schedule),
-        ("the nodes of documents", former_nodes),
-    ];
-    let mut findings = Vec::new();
-    for (what, result) in results {
-        findings.extend(result.unwrap_or_else(|error| vec![not_checked(what, &error)]));
-    }
-    findings.extend(vm_settings);
-    if let conflicts @ 1.. = status.settings.conflicts {
-        findings.push(Finding::warning(
-            "conflicts",
-            format!("unresolved conflicts in the settings: {conflicts}"),
-            "`peerage settings conflicts` lists them",
-        ));
-    }
-    findings
-}
-
-fn unapproved_finding(path: &str) -> Finding {
-    Finding::failed(
-        "secrets",
-        format!("{path} is not in effect, because the destination of its secrets is not approved"),
-        format!("review it with `peerage settings approve {path}`"),
-    )
-}
-
-fn former_nodes_finding(former: &FormerNodes) -> Finding {
-    Finding::warning("settings", former.message(), former.hint())
-}
-
-fn check_members(members: &[Member]) -> Vec<Finding> {
-    let current = Vec::from_iter(members.iter().filter(|member| !member.state.is_gone()));
-    let mut findings = Vec::from_iter(current.iter().copied().filter_map(check_member_state));
-    if findings.is_empty() {
-        findings.push(Finding::ok("members", "all members are online"));
-    }
-    // This node's own checks report its notices.
-    for member in current.iter().filter(|member| !member.is_self) {
-        findings.extend(check_member_notices(member));
-    }
-    findings.extend(check_versions(&current));
-    findings
-}
-
-/// Returns a finding unless the member is online, in service and reached directly.
-fn check_member_state(member: &Member) -> Option<Finding> {
-    let name = &member.name;
-    let is_online = member.state == MemberState::Alive;
-    if member.is_overdue(now_ms()) {
-        let message = format!("{name} is down, and has not come back from maintenance");
-        let remedy = format!(
-            "look at the console of {name}; if it is gone for good, run `peerage node remove {name}`"
-        );
-        Some(Finding::failed("members", message, remedy))
-    } else if let Some(by) = member.shut_down_by() {
-        let remedy =
-            format!("power it on again; if it is gone for good, run `peerage node remove {name}`");
-        Some(Finding::warning("members", format!("{name} was shut down by {by}"), remedy))
-    } else if member.maintenance.is_some() && !is_online {
-        let message = format!("{name} is offline, and in maintenance mode");
-        let remedy = "if it is not being rebooted or repaired, look at its console";
-        Some(Finding::warning("members", message, remedy))
-    } else if member.maintenance.is_some() {
-        let remedy = format!("when the work is done, run `peerage node resume {name}`");
-        Some(Finding::warning("members", format!("{name} is in maintenance mode"), remedy))
-    } else if !is_online {
-        let remedy = format!(
-            "run `peerage doctor` on {name}; if it is gone for good, run `peerage node remove {name}`"
-        );
-        Some(Finding::failed("members", format!("{name} is {}", member.state), remedy))
-    } else if member.path.starts_with("via") {
-        let remedy = "allow UDP between the two nodes; `peerage node reachability` shows all paths";
-        Some(Finding::warning("members", format!("{name} is only reached {}", member.path), remedy))
-    } else {
-        None
-    }
-}
-
-/// Reports the member's notices about VMs.
-fn check_member_notices(member: &Member) -> Vec<Finding> {
-    let name = &member.name;
-    let mut findings = Vec::new();
-    if member.notice(NoticeTopic::VmBackups).is_some() {
-        let remedy = "`peerage guest backup status` shows which VM, and why";
-        findings.push(Finding::warning("backups", format!("{BACKUP_NOTICE} on {name}"), remedy));
-    }
-    if let Some(notice) = member.notice(NoticeTopic::VmOwner) {
-        let message = format!("{name}: {}", notice.message);
-        let remedy = "`peerage task list --action guest.check-owner` names the VM, and \
-            `peerage task show ID` says what to do";
-        findings.push(Finding::failed("vm-owner", message, remedy));
-    }
-    if let Some(notice) = member.notice(NoticeTopic::VmHealth) {
-        let message = format!("{name}: {}", notice.message);
-        findings.push(Finding::failed("vm-health", message, VM_HEALTH_HINT));
-    }
-    if member.notice(NoticeTopic::Migration).is_some() {
-        let remedy = "`peerage guest migration list` shows what it waits for, and what to do";
-        findings.push(Finding::failed("migration", format!("{IN_DOUBT_NOTICE} on {name}"), remedy));
-    }
-    findings
-}
-
-fn check_versions(members: &[&Member]) -> Option<Finding> {
-    let mut names_by_version = BTreeMap::<&str, Vec<&str>>::new();
-    for member in members {
-        if let Some(version) = &member.version {
-            names_by_version.entry(version).or_default().push(&member.name);
-        }
-    }
-    if names_by_version.len() <= 1 {
-        let version = names_by_version.keys().next()?;
-        return Some(Finding::ok("versions", format!("all members run version {version}")));
-    }
-    let groups = names_by_version
-        .iter()
-        .map(|(version, names)| format!("{version} on {:.200}", names.join(", ")));
-    let message = format!("the versions differ: {}", Vec::from_iter(groups).join("; "));
-    let remedy = "upgrade the older nodes: see `peerage guide upgrading`";
-    Some(Finding::warning("versions", message, remedy))
-}
-
-fn check_cert_expiry(cert: &Cert) -> Option<Finding> {
-    let name = &cert.name;
-    let remedy = format!(
-        "`peerage cert show {name}` shows why it is not renewed; if it was imported, import a new one"
-    );
-    let Some(left_ms) = cert.until_ms?.checked_sub(now_ms()) else {
-        let message = format!("the certificate {name} has expired");
-        return Some(Finding::failed("certificates", message, remedy));
+    let conflicts = status.settings.conflicts;
+    let answers = ClusterAnswers {
+        conflicts,
+        members,
+        certs,
+        approvals,
+        backups,
+        schedule,
+        former_nodes,
+        jobs,
+        failover,
+        impacts,
     };
-    if !cert.ends_soon {
-        return None;
-    }
-    let days = left_ms / DAY_MS;
-    let level = if days < CERT_DAYS_MIN { Level::Failed } else { Level::Warning };
-    let message = format!("the certificate {name} expires within {} days", days + 1);
-    Some(Finding { level, ..Finding::warning("certificates", message, remedy) })
-}
-
-fn check_cert_state(cert: &Cert) -> Option<Finding> {
-    let name = &cert.name;
-    let why = cert.why.as_deref().unwrap_or("the reason is unknown");
-    let remedy = format!("`peerage cert show {name}` has the details");
-    match cert.state {
-        CertState::Failing => Some(Finding::failed(
-            "certificates",
-            format!("the certificate {name} cannot be ordered: {why}"),
-            remedy,
-        )),
-        CertState::Undeployed => Some(Finding::warning(
-            "certificates",
-            format!("the certificate {name} is not deployed on all its nodes"),
-            remedy,
-        )),
-        _ => None,
-    }
-}
-
-fn check_certs(certs: &[Cert]) -> Vec<Finding> {
-    let enabled = certs.iter().filter(|cert| cert.state != CertState::Disabled);
-    let findings = Vec::from_iter(
-        enabled.flat_map(|cert| [check_cert_expiry(cert), check_cert_state(cert)]).flatten(),
-    );
-    if findings.is_empty() {
-        vec![Finding::ok("certificates", "no certificate is failing or about to expire")]
-    } else {
-        findings
-    }
-}
-
-fn check_schedule(ScheduledBackups { problem, missing, .. }: ScheduledBackups) -> Vec<Finding> {
-    let problem = problem.map(|why| {
-        Finding::failed(
-            "backup",
-            format!("scheduled backups fail: {why}"),
-            "fix the cause, then run `peerage backup-schedule set`",
-        )
-    });
-    let missing = missing.into_iter().map(|secret| {
-        Finding::warning(
-            "backup",
-            format!("a restore from the scheduled backup would leave out: {secret}"),
-            "keep a copy of it outside the cluster",
-        )
-    });
-    problem.into_iter().chain(missing).collect()
-}
-
-fn check_backup(page: &TaskPage) -> Finding {
-    let remedy = "run `peerage backup FILE`, and keep the file outside the cluster";
-    let Some(task) = page.tasks.first() else {
-        let message = if page.missing.is_empty() {
-            "no backup of the cluster is recorded"
-        } else {
-            "no backup of the cluster is recorded on the nodes that answer"
-        };
-        return Finding::warning("backup", message, remedy);
-    };
-    let days = now_ms().saturating_sub(task.record.time_ms()) / DAY_MS;
-    if days > BACKUP_DAYS_MAX {
-        return Finding::warning("backup", format!("the last backup is {days} days old"), remedy);
-    }
-    Finding::ok("backup", format!("the last backup was made at {} on {}", task.time, task.node))
-}
-
-fn now_ms() -> u64 {
-    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+    diagnosis::check_cluster(answers, now_ms)
 }

@@ -1,9 +1,7 @@
 //! `peerage doctor`: checks a node and its cluster, and prints a remedy for each problem.
 
-mod backup_jobs;
 mod bundle;
 mod cluster;
-mod failover;
 
 use std::path::PathBuf;
 
@@ -12,6 +10,7 @@ use futures_util::future::join;
 use futures_util::{StreamExt, stream};
 use peerage_api::cluster::members::{ListMembers, MemberState};
 use peerage_api::cluster::node::GetStatus;
+use peerage_api::diagnosis::not_checked;
 use peerage_api::monitor::doctor::{CheckNode, Finding};
 use peerage_api::{ApiError, ErrorCode, Exit};
 
@@ -154,15 +153,6 @@ async fn check_node(name: &str, client: Client, peer: Option<String>) -> Vec<Row
     let findings = client.call(&CheckNode { peer }).await;
     let findings = findings.unwrap_or_else(|error| vec![not_checked(name, &error)]);
     findings.into_iter().map(|finding| Row { node: Some(name.to_owned()), finding }).collect()
-}
-
-/// Reports a check that could not run, so that it does not pass silently.
-fn not_checked(what: &str, error: &ApiError) -> Finding {
-    Finding::warning(
-        "skipped",
-        format!("{what} could not be checked: {}", error.message),
-        error.hint.as_deref().unwrap_or("run this again as root, when all nodes answer"),
-    )
 }
 
 #[cfg(test)]

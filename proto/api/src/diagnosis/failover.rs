@@ -1,10 +1,7 @@
 //! The checks of `peerage doctor` for failover. A cluster that does not use it gets no finding.
 
-use peerage_api::ApiError;
-use peerage_api::guests::failover::{FailoverVm, GetFailover, LeaseState, WantedState};
-use peerage_api::monitor::doctor::Finding;
-
-use crate::Client;
+use crate::guests::failover::{FailoverStatus, FailoverVm, LeaseState, WantedState};
+use crate::monitor::doctor::Finding;
 
 const CHECK: &str = "failover";
 const REMEDY: &str = "`peerage failover status` shows each node's reason";
@@ -12,9 +9,7 @@ const REMEDY: &str = "`peerage failover status` shows each node's reason";
 /// Maximum number of VMs that get a finding.
 const VMS_LISTED_MAX: usize = 20;
 
-pub(super) async fn check_failover(client: &Client) -> Result<Vec<Finding>, ApiError> {
-    let mut status = client.call(&GetFailover::default()).await?;
-
+pub(super) fn check_failover(mut status: FailoverStatus) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(order) = &status.disarmed {
         let message = format!("{} has disarmed failover, so no VM fails over", order.by);
@@ -42,7 +37,7 @@ pub(super) async fn check_failover(client: &Client) -> Result<Vec<Finding>, ApiE
     // The VMs that are not ready come first, so that the limit cuts off the others.
     status.vms.sort_by_key(|vm| vm.is_ready);
     findings.extend(status.vms.iter().take(VMS_LISTED_MAX).map(check_vm));
-    Ok(findings)
+    findings
 }
 
 fn check_vm(vm: &FailoverVm) -> Finding {

@@ -1,27 +1,20 @@
 //! The checks of `peerage doctor` for the backup jobs of VMs. Unlike the nodes' notices, they name the
 //! job or the VM, and cover the VMs of nodes that are down.
 
-use peerage_api::ApiError;
-use peerage_api::guests::backups::{BackupState, GetBackupCoverage, ListBackupJobs, VmCoverage};
-use peerage_api::monitor::doctor::Finding;
-
-use crate::Client;
+use crate::guests::backups::{BackupCoverage, BackupJobDetails, BackupState, VmCoverage};
+use crate::monitor::doctor::Finding;
 
 const CHECK: &str = "backups";
 
 /// Maximum number of VMs that get a finding.
 const VMS_LISTED_MAX: usize = 20;
 
-pub(super) async fn check_backup_jobs(client: &Client) -> Result<Vec<Finding>, ApiError> {
-    let mut jobs = client.call(&ListBackupJobs {}).await?;
-    jobs.retain(|job| job.enabled);
-    if jobs.is_empty() {
-        return Ok(Vec::new());
-    }
-    let coverage = client.call(&GetBackupCoverage::default()).await?;
-
+pub(super) fn check_backup_jobs(
+    answers: Option<(Vec<BackupJobDetails>, BackupCoverage)>,
+) -> Vec<Finding> {
+    let Some((jobs, coverage)) = answers else { return Vec::new() };
     let mut findings = Vec::new();
-    for job in &jobs {
+    for job in jobs.iter().filter(|job| job.enabled) {
         let id = &job.job;
         let selects_any = coverage.vms.iter().any(|vm| vm.jobs.contains(id));
         let remedy = format!("correct or disable it with `peerage guest backup-job set {id}`");
@@ -34,7 +27,7 @@ pub(super) async fn check_backup_jobs(client: &Client) -> Result<Vec<Finding>, A
         }
     }
     findings.extend(coverage.vms.iter().filter_map(check_vm).take(VMS_LISTED_MAX));
-    Ok(findings)
+    findings
 }
 
 fn check_vm(vm: &VmCoverage) -> Option<Finding> {
