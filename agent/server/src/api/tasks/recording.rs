@@ -8,7 +8,9 @@ use std::io::Cursor;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use peerage_access_proto::{Caller, Privilege, PrivilegeArea, Requirement, Resource, decide};
+use peerage_access_proto::{
+    Caller, Policy, Privilege, PrivilegeArea, Requirement, Resource, decide,
+};
 use peerage_api::{ApiError, ApiResult, ErrorCode, Operation, TaskSpec};
 use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
 use peerage_node::tasks::RunningTask;
@@ -131,15 +133,20 @@ impl Agent {
     ) -> TaskRecord {
         let own_name = self.node.name();
         let own_id = self.node.id();
+        let policy = self.sign_in.rights().policy();
         // The target is what the list shows. The subject decides who may see the task.
         let (target, subject) = match (requirement.privilege.area(), requirement.on) {
             (PrivilegeArea::Access, resource) => {
-                let names = ACCESS_TARGETS.iter().filter_map(|name| fields[name].as_str());
-                let names = Vec::from_iter(names.map(without_token_secret));
+                let mut names = Vec::new();
+                for field in ACCESS_TARGETS {
+                    let Some(text) = fields[field].as_str().map(without_token_secret) else {
+                        continue;
+                    };
+                    names.push(find_name(&policy, field, text).unwrap_or_else(|| text.to_owned()));
+                }
                 let is_about_caller = names.is_empty() && resource == Resource::Own;
                 let target = if is_about_caller { own_name } else { names.join(" ") };
                 // Any user may manage their own credentials, as often as they like.
-                let policy = self.sign_in.rights().policy();
                 let is_self_service = requirement.privilege == Privilege::AccessKeys
                     && !decide(&policy, caller, Privilege::AccessKeys.on(Resource::Access))
                         .allows();
@@ -161,12 +168,20 @@ impl Agent {
                 } else {
                     format!("guest-on/{id}/{engine}/{key}")
                 };
-                (format!("{name}/{key}"), subject)
+                let lists = self.guests.cached_guests(&[id]);
+                let mut guests = lists.get(&id).into_iter().flat_map(|list| &list.inventory.guests);
+                let guest =
+                    guests.find(|guest| guest.key() == key && guest.engine.as_str() == engine);
+                (format!("{name}/{}", guest.map_or(key, |guest| guest.name.as_str())), subject)
             }
             _ => (own_name, "cluster".to_owned()),
         };
         let subject = spec.subject.map_or(subject, str::to_owned);
-        TaskRecord::new(spec.action, spec.target.unwrap_or(&target), subject)
+        let pool = match (requirement.privilege.area(), spec.target) {
+            (PrivilegeArea::Pool, Some(pool)) => find_name(&policy, "pool", pool),
+            _ => None,
+        };
+        TaskRecord::new(spec.action, pool.as_deref().or(spec.target).unwrap_or(&target), subject)
     }
 
     /// A node is recorded by its name at that time, and its ID decides who sees the task.
@@ -177,6 +192,30 @@ impl Agent {
         });
         member.unwrap_or_else(|| (name.to_owned(), self.node.id()))
     }
+}
+
+/// Returns the name of what a field of a request refers to. Pages send IDs, which nobody could look
+/// up once the object is removed.
+fn find_name(policy: &Policy, field: &str, text: &str) -> Option<String> {
+    let access = &policy.access;
+    Some(match field {
+        "user" => access.account_named(text)?.name.shown.clone(),
+        "group" => access.name_of_group(&access.group_named(text)?.id),
+        "role" => access.name_of_role(&access.role_named(text)?),
+        "token" => access.name_of_token(&access.token_named(text)?.id),
+        "pool" => access.pools().name_of(&access.pools().named(text)?.id),
+        "to" => {
+            let (kind, id) = text.split_once(':')?;
+            format!("{kind}:{}", find_name(policy, kind, id)?)
+        }
+        "id" => {
+            let grant = access.grant_named(text)?;
+            let to = access.name_of_grantee(&grant.to, |node| policy.roster.name_of(node));
+            let place = access.format_resource_path(&grant.place, &policy.roster);
+            [to, access.name_of_role(&grant.role), place].join(" ")
+        }
+        _ => return None,
+    })
 }
 
 /// Returns the target and the subject of a task on a node.
