@@ -358,11 +358,12 @@ async fn list_users(client: &Client, console: &mut Console) -> CliResult {
         console.print_info("no users that you may see; `peerage user add NAME` adds one");
         return Ok(());
     }
-    let mut table = Table::new(&["NAME", "STATE", "GROUPS", "EXPIRES", "COMMENT"]);
+    let mut table = Table::new(&["NAME", "STATE", "TOTP", "GROUPS", "EXPIRES", "COMMENT"]);
     for details @ UserDetails { user, .. } in &users {
         table.add_row([
             user.name.as_str(),
             &user_state_label(details),
+            if user.codes.is_some() { "on" } else { "off" },
             &details.all_groups().join(" "),
             or_unknown(user.expires.as_deref()),
             user.comment.as_deref().unwrap_or(""),

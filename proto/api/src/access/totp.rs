@@ -21,7 +21,8 @@ pub struct SetTotp {
     pub code: Option<String>,
     /// The user's password. Required when users change their own TOTP settings.
     pub current: Option<String>,
-    /// Whether to disable TOTP, so that the password alone is enough.
+    /// Whether to disable TOTP, so that the password alone is enough. If someone else does that, the
+    /// user's sessions end.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub off: bool,
 }
@@ -45,8 +46,11 @@ impl Operation for SetTotp {
     }
 
     fn task(&self) -> Option<TaskSpec<'_>> {
-        // Otherwise the request only proposes a key, and changes nothing.
-        Self::TASK.spec().filter(|_| self.key.is_some() || self.off)
+        if self.off {
+            return Some(TaskSpec::new("user.reset-totp"));
+        }
+        // Without a key, the request only proposes one, and changes nothing.
+        Self::TASK.spec().filter(|_| self.key.is_some())
     }
 }
 

@@ -108,7 +108,8 @@ impl Agent {
         let name = self.reauthenticate(caller, &mut request.user, request.current.take()).await?;
         let policy = self.sign_in.rights().policy();
         let account = find_user(&policy.access, &request.user)?;
-        if account.codes.is_some() && is_own_session(caller, account) {
+        let is_own = is_own_session(caller, account);
+        if account.codes.is_some() && is_own {
             let code = request.code.take().unwrap_or_default();
             self.sign_in.check_code(account, &code, None).await.map_err(|why| match why {
                 SignInError::Wrong => ApiError::new(
@@ -119,13 +120,19 @@ impl Agent {
                 why => ApiError::new(ErrorCode::Busy, why.to_string()),
             })?;
         }
-        commit_access_edits(self, caller, request, |tx, request| {
+        commit_access_edits(self, caller, request, move |tx, request| {
             let account = find_user(tx.access, &request.user)?;
             let codes = account.codes.as_ref().ok_or_else(|| {
                 let message = format!("TOTP is already disabled for {}", account.name.shown);
                 refused_error(message)
             })?;
-            Ok(((), vec![(Subject::User(account.id).path(), codes.disable_edit())]))
+            let mut edit = codes.disable_edit();
+            // The usual reason for a reset is a lost device, which may still be signed in.
+            if !is_own {
+                let (_, sign_out) = user_edit(tx, account.id, &sign_out_update());
+                edit.set.extend(sign_out.set);
+            }
+            Ok(((), vec![(Subject::User(account.id).path(), edit)]))
         })
         .await?;
         Ok(TotpStatus { name, in_force: false, key: None, url: None, recovery: Vec::new() })

@@ -3,7 +3,7 @@
 use peerage_api::access::realms::RemoveRealm;
 use peerage_api::access::{
     AddGrant, AddGroup, AddRole, AddUser, EndSession, RemoveGrant, RemoveGroup, RemoveRole,
-    RemoveUser, RevokeToken, SetGroup, SetPassword, SetRole, SetUser, SignOut,
+    RemoveUser, RevokeToken, SetGroup, SetPassword, SetRole, SetTotp, SetUser, SignOut,
 };
 use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode, Span};
 
@@ -15,8 +15,8 @@ use crate::view::View;
 use crate::widgets::input::check_repeated;
 
 /// The irreversible actions, which need confirmation.
-pub(super) const NEEDS_CONFIRMATION: [&str; 6] =
-    ["remove-realm", "end", "revoke", "remove-user", "remove-group", "remove-role"];
+pub(super) const NEEDS_CONFIRMATION: [&str; 7] =
+    ["remove-realm", "end", "revoke", "remove-user", "remove-group", "remove-role", "reset-totp"];
 
 /// Runs the action of a submitted form.
 pub(super) async fn run_form_action(
@@ -61,6 +61,9 @@ async fn run_remove_action(
         "remove-user" => view.call(RemoveUser { user: id }).await.map(drop),
         "remove-group" => view.call(RemoveGroup { group: id }).await.map(drop),
         "remove-role" => view.call(RemoveRole { role: id }).await.map(drop),
+        "reset-totp" => {
+            view.call(SetTotp { user: id, off: true, ..SetTotp::default() }).await.map(drop)
+        }
         "remove-realm" => view.call(RemoveRealm { realm: id }).await.map(drop),
         _ => Err(unknown_form_error(action)),
     }

@@ -163,6 +163,10 @@ async fn build_confirmation(view: &View, action: &str, id: &str) -> Option<Acces
             let users = view.visible_users().await;
             users::build_removal_confirmation(view, users.iter().find(|user| user.id == id)?)
         }
+        "reset-totp" => {
+            let users = view.visible_users().await;
+            users::build_reset_confirmation(view, users.iter().find(|user| user.id == id)?)
+        }
         "remove-group" => {
             let groups = view.visible_items(ListGroups {}).await;
             groups::build_removal_confirmation(view, groups.iter().find(|group| group.id == id)?)

@@ -47,6 +47,7 @@ pub(super) async fn render_user_page(
         (render_group_memberships(view, forms, details, &groups))
         (grants::render_grants_panel(view, forms, &grants, "").await)
         (tokens::render_tokens_panel(view, forms, &tokens, Some(&user.id)))
+        (render_second_factor(view, &current_page, user, may_manage_keys))
         (render_sessions_panel(view, &current_page, user, may_manage_keys).await)
         @if may_manage_keys || may_modify {
             section.panel {
@@ -120,6 +121,36 @@ fn render_group_memberships(
     }
 }
 
+fn render_second_factor(
+    view: &View,
+    page: &PermissionsPage,
+    user: &User,
+    may_reset: bool,
+) -> Markup {
+    let labels = &view.messages().permissions;
+    html! {
+        section.panel #second-factor {
+            header {
+                h2 { (labels.second_factor) }
+                // Users need their password and a code to change their own.
+                @if is_own_account(view, user) { a href=(PermissionsPage::Own.path()) { (view.messages().shell.account) } }
+                @else if may_reset && user.codes.is_some() { (page.render_confirmation_link("reset-totp", &user.id, labels.reset_factor)) }
+            }
+            div.body {
+                @match user.codes {
+                    Some(left) => p { ((labels.has_totp)(left)) },
+                    None => p.soft { (labels.no_totp) },
+                }
+            }
+        }
+    }
+}
+
+fn is_own_account(view: &View, user: &User) -> bool {
+    let own = view.caller().and_then(|caller| caller.user());
+    own.is_some_and(|own| own.id.to_string() == user.id)
+}
+
 async fn render_sessions_panel(
     view: &View,
     current_page: &PermissionsPage,
@@ -153,11 +184,9 @@ fn render_password_form(
 ) -> Markup {
     let labels = &view.messages().permissions;
     let form = forms.form(view, "password");
-    let own = view.caller().and_then(|caller| caller.user());
-    let is_own = own.is_some_and(|own| own.id.to_string() == user.id);
     let revokes_by_default = true;
     let fields = html! {
-        @if is_own && user.password {
+        @if is_own_account(view, user) && user.password {
             (form.render_password_input("current", labels.current, "", "current-password"))
         }
         (form.render_password_input("password", labels.new_password, labels.password_help, "new-password"))

@@ -28,6 +28,7 @@ pub(super) fn render_users_panel(
         Column::new("user-name", labels.name),
         Column::new("", labels.groups),
         Column::new("", labels.standing),
+        Column::new("", labels.second_factor),
         Column::actions(view),
     ];
     html! {
@@ -46,6 +47,7 @@ pub(super) fn render_users_panel(
                                 }
                                 td data-th=(labels.groups) { (details.all_groups().join(", ")) }
                                 td data-th=(labels.standing) { (render_account_status(view, details)) }
+                                td data-th=(labels.second_factor) { (if user.codes.is_some() { "TOTP" } else { "–" }) }
                                 td.do { @if may_modify { (PermissionsPage::User(user.id.clone()).render_row_buttons(view)) } }
                             }
                         }
@@ -82,6 +84,12 @@ fn render_add_user_form(view: &View, forms: PageForms<'_>, groups: &[Group]) -> 
         @if groups.len() > 0 { (form.render_checkboxes("groups", labels.groups, groups, |_| false)) }
     };
     form.render_collapsible_form(labels.add_user, &fields, labels.add_it)
+}
+
+pub(super) fn build_reset_confirmation(view: &View, user: &User) -> AccessConfirmation {
+    let labels = &view.messages().permissions;
+    let title = (labels.reset_factor_title)(&user.name);
+    AccessConfirmation::new(title, html! { p { (labels.reset_factor_means) } })
 }
 
 pub(super) fn build_removal_confirmation(view: &View, user: &User) -> AccessConfirmation {

@@ -76,6 +76,12 @@ texts! {
             "Other permissions apply again.",
             "其他授權所允許的操作將恢復。";
 
+        second_factor: "Second factor", "雙重驗證";
+        has_totp(u32): |left| format!("TOTP is enabled. Recovery codes left: {left}"), |left| format!("已啟用 TOTP。剩餘的復原碼：{left}");
+        no_totp: "TOTP is not enabled. Users enable it on their own account page.", "未啟用 TOTP。使用者可在自己的帳號頁面啟用。";
+        reset_factor: "Reset…", "重設…";
+        reset_factor_title(&str): |name| format!("Reset the second factor of {name}"), |name| format!("重設 {name} 的雙重驗證");
+        reset_factor_means: "The TOTP key and the recovery codes are deleted, and the user is signed out everywhere. The password alone is then enough, so first make sure who is asking.", "TOTP 金鑰與復原碼會被刪除，該使用者的所有工作階段都會登出。之後只需密碼即可登入，因此請先確認提出要求的人是誰。";
         users_panel: "Users", "使用者";
         no_users:
             "There are no users yet. Anyone with shell access to a host can sign in with a link.",
