@@ -21,6 +21,7 @@ use crate::guests::render_backup_summary;
 use crate::monitor::events::render_event_row;
 use crate::monitor::resources::{ClusterUsage, render_cluster_graphs};
 use crate::widgets::markdown::render_untrusted_markdown;
+use crate::widgets::pool_tree::pool_url;
 use crate::widgets::table::Column;
 
 /// Maximum number of recent events shown.
@@ -71,6 +72,15 @@ pub(super) async fn show_front_page(view: View) -> Response {
 
 /// Returns the first page for a user who may see no member.
 fn fallback_url(view: &View) -> Option<String> {
+    // A user who sees guests only through pools has no use for the page of a node.
+    let mut nodes = view.permitted_nodes().iter();
+    if !nodes.any(|node| view.is_allowed(Privilege::GuestAudit.on(Resource::Node(&node.id)))) {
+        match &view.agent.pools_of_tree(view.caller()?, &[])[..] {
+            [] => {}
+            [pool] => return Some(pool_url(&pool.id)),
+            _ => return Some(Page::Pools.path().to_owned()),
+        }
+    }
     // Only the Data Center's menu leads to the images.
     let manages_images = view.is_allowed(Privilege::SettingsImages.on(Resource::Anywhere));
     if !manages_images && let Some(node) = view.permitted_nodes().first() {
