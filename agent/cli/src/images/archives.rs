@@ -152,13 +152,14 @@ async fn list_archives(
 }
 
 fn to_table(archives: &[StoredArchive]) -> Table {
-    let mut table = Table::new(&["ARCHIVE", "NODE", "CONTENT", "SIZE"]);
+    let mut table = Table::new(&["ARCHIVE", "NODE", "CONTENT", "SIZE", "GUEST"]);
     for StoredArchive { location, archive } in archives {
         table.add_row([
             format!("{}/{}", location.storage, archive.name).as_str(),
             if location.shared { "(shared)" } else { &location.node },
             if archive.backup { "backup" } else { "import" },
             &archive.size.to_string(),
+            archive.guest_name.as_deref().unwrap_or_default(),
         ]);
     }
     table

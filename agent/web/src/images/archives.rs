@@ -141,6 +141,7 @@ pub(super) fn render_archives(view: &View, list: &ArchiveList) -> Markup {
     let ImageLocation { storage, node, .. } = &list.location;
     let can_import = view.is_allowed(Privilege::GuestCreate.on(Resource::Anywhere));
     let can_remove = may_manage(view, storage);
+    let guest = view.messages().guests.guest;
     let list_url = archives_url(storage);
     let node = url_encoded(node, false);
     let rows = html! {
@@ -153,6 +154,7 @@ pub(super) fn render_archives(view: &View, list: &ArchiveList) -> Markup {
                     b { (name) }
                     @if archive.backup { span.sub2 { (labels.backup) } }
                 }
+                td.break data-th=(guest) { (archive.guest_name.as_deref().unwrap_or("–")) }
                 td.nowrap data-th=(common.size) { (archive.size) }
                 td.nowrap data-th=(common.age) { (view.render_age(age_ms as f64 / 1e3)) }
                 td.do {
@@ -169,7 +171,7 @@ pub(super) fn render_archives(view: &View, list: &ArchiveList) -> Markup {
     html! {
         section.panel #archives {
             header { h2 { (labels.archives) } }
-            (render_action_table(view, &[common.name, common.size, common.age], &rows, labels.none))
+            (render_action_table(view, &[common.name, guest, common.size, common.age], &rows, labels.none))
         }
     }
 }

@@ -25,6 +25,12 @@ use crate::worker::Worker;
 /// Maximum number of archives in a list. The newest are kept.
 const LISTED_MAX: usize = 2000;
 
+/// How much of vzdump's log is searched for the guest's name, which is in its first lines.
+const LOG_BYTES_MAX: u64 = 4096;
+
+/// Maximum length of that name, which is a DNS name.
+const GUEST_NAME_BYTES_MAX: usize = 253;
+
 /// Returns the uses of a storage whose directories are searched. A backup hides an upload of its name.
 fn purposes(worker: &Worker, scope: &ArchiveScope) -> Result<Vec<StorageUse>> {
     let storage = locations::find_any(worker, &scope.storage)?;
@@ -69,7 +75,24 @@ fn describe(file: &FileRef, name: &ArchiveName, purpose: StorageUse) -> Result<A
         backup: purpose == StorageUse::Backups,
         size: ByteSize(metadata.len()),
         modified_ms: u64::from(u32::try_from(metadata.mtime()).unwrap_or_default()) * 1000,
+        guest_name: read_guest_name(file),
     })
+}
+
+/// Reads the guest's name from the log that vzdump leaves beside an archive.
+fn read_guest_name(archive: &FileRef) -> Option<String> {
+    let (stem, _) = archive.file.rsplit_once(".vma").or(archive.file.rsplit_once(".tar"))?;
+    let log = files::open(&archive.dir.file(format!("{stem}.log")), OFlags::RDONLY).ok()?;
+    let mut head = Vec::new();
+    log.take(LOG_BYTES_MAX).read_to_end(&mut head).ok()?;
+    find_guest_name(&String::from_utf8_lossy(&head)).map(str::to_owned)
+}
+
+fn find_guest_name(log: &str) -> Option<&str> {
+    let (_, rest) = log.split_once("INFO: VM Name: ").or(log.split_once("INFO: CT Name: "))?;
+    let (name, _) = rest.split_once('\n')?;
+    let is_plain = name.bytes().all(|byte| byte.is_ascii_graphic());
+    (is_plain && name.len() <= GUEST_NAME_BYTES_MAX).then_some(name)
 }
 
 pub(super) fn open(worker: &Worker, scope: &ArchiveScope, name: &ArchiveName) -> Result<File> {
@@ -175,4 +198,26 @@ fn check_free(file: &FileRef) -> Result<()> {
         );
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::find_guest_name;
+
+    /// The lines are those of `prepare` in PVE/VZDump/QemuServer.pm and PVE/VZDump/LXC.pm.
+    #[test]
+    fn guest_name_comes_from_a_whole_line_of_the_log() {
+        for (log, name) in [
+            (
+                "2026-09-26 21:00:09 INFO: status = running\n2026-09-26 21:00:09 INFO: VM Name: web\n",
+                Some("web"),
+            ),
+            ("2026-09-26 21:00:09 INFO: CT Name: dns.lab\nmore", Some("dns.lab")),
+            ("INFO: VM Name: cut-o", None),
+            ("INFO: VM Name: \u{1b}[2J\n", None),
+            ("INFO: Starting Backup of VM 100 (qemu)\n", None),
+        ] {
+            assert_eq!(find_guest_name(log), name, "{log}");
+        }
+    }
 }

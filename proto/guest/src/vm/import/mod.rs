@@ -138,6 +138,9 @@ pub struct Archive {
     pub size: ByteSize,
     /// When it was written, in milliseconds since the Unix epoch.
     pub modified_ms: u64,
+    /// The name of its guest, if vzdump's log is beside it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub guest_name: Option<String>,
 }
 
 /// The archives of a storage that a user may see.
