@@ -3,12 +3,14 @@
 //! The messages are written for the CLI too. A command that needs root, or has no page, stays as it is.
 
 use maud::{Markup, html};
+use peerage_api::guests::Guest;
+use peerage_api::text::url_encoded;
 
-use super::i18n::MessageCatalog;
 use super::menu::Page;
+use super::page::render_code;
+use super::state::guest_url;
 use super::view::View;
-
-type Label = fn(&MessageCatalog) -> &'static str;
+use super::wording::Label;
 
 #[derive(Clone, Copy)]
 enum Destination {
@@ -16,7 +18,11 @@ enum Destination {
     Section(Page),
     /// A path below a page of the Data Center, with its title.
     Below(Page, &'static str, Label),
-    /// A path below the guest that the current page is about. Elsewhere the tab is only named.
+    /// A path that is open to those who may open the page. `{}` is the command's first argument.
+    Object(Page, &'static str, Label),
+    /// A button on a page of the Data Center.
+    Button(Page, Label),
+    /// A path below the guest that the command names, or else that the current page is about.
     GuestTab(&'static str, Label),
     /// A button in the header of a guest.
     GuestButton(Label),
@@ -24,8 +30,13 @@ enum Destination {
 
 /// The start of each command after `peerage`. The first that matches counts.
 const COMMANDS: &[(&str, Destination)] = {
-    use Destination::{Below, GuestButton, GuestTab, Section};
+    use Destination::{Below, Button, GuestButton, GuestTab, Object, Section};
     &[
+        ("doctor", Section(Page::Doctor)),
+        ("status", Section(Page::Summary)),
+        ("top", Section(Page::Summary)),
+        ("failover arm", Button(Page::Failover, |text| text.failover.arm)),
+        ("failover disarm", Button(Page::Failover, |text| text.failover.disarm)),
         ("failover", Section(Page::Failover)),
         ("firewall", Section(Page::Firewall)),
         ("network forward", Section(Page::Firewall)),
@@ -45,7 +56,12 @@ const COMMANDS: &[(&str, Destination)] = {
         ("guest resume", GuestButton(|text| text.guests.resume)),
         ("guest kill", GuestButton(|text| text.guests.kill)),
         ("guest show", GuestTab("", |text| text.shell.summary)),
-        ("guest set --kvm", GuestTab("/hardware/machine", |text| text.vms.machine)),
+        ("guest remove", GuestTab("/remove", |text| text.lists.remove)),
+        ("guest console", GuestTab("/console", |text| text.console.console)),
+        ("guest replicate --status", Section(Page::Replication)),
+        ("guest replicate", GuestTab("/replication", |text| text.replication.title)),
+        ("guest recover", Below(Page::Guests, "/recover", |text| text.vm_recovery.recover)),
+        ("archive list", Below(Page::Guests, "/import", |text| text.vm_import.import)),
         ("guest set", GuestTab("/hardware", |text| text.vms.hardware)),
         ("guest hardware", GuestTab("/hardware", |text| text.vms.hardware)),
         ("guest snapshot", GuestTab("/snapshots", |text| text.vm_backups.snapshots)),
@@ -55,65 +71,186 @@ const COMMANDS: &[(&str, Destination)] = {
         ("image add", Section(Page::Storage)),
         ("storage list", Section(Page::Storage)),
         ("storage add", Section(Page::Storage)),
-        ("storage set", Section(Page::Storage)),
+        ("image catalog", Section(Page::Storage)),
+        ("storage set", Object(Page::Storage, "/settings/storage/{}", |text| text.lists.edit)),
         ("network list", Section(Page::Network)),
         ("node list", Section(Page::Cluster)),
+        ("node reachability", Section(Page::Reachability)),
+        ("node show", Object(Page::Cluster, "/nodes/{}", |text| text.shell.summary)),
+        ("node alerts", Object(Page::Cluster, "/nodes/{}/disks", |text| text.resources.disks)),
+        ("node remove", Object(Page::Cluster, "/remove?node={}", |text| text.lists.remove)),
+        ("node rename", Object(Page::Cluster, "/nodes/{}/rename", |text| text.vm_changes.rename)),
+        (
+            "node resume",
+            Object(Page::Cluster, "/nodes/{}/resume", |text| text.guest_pages.end_maintenance),
+        ),
+        ("settings conflicts", Section(Page::Conflicts)),
+        ("settings list", Section(Page::Settings)),
+        ("settings edit", Object(Page::Settings, "/settings/{}", |text| text.lists.edit)),
+        ("settings approve", Object(Page::Settings, "/settings/{}", |text| text.lists.edit)),
+        ("settings history", Object(Page::Settings, "/history/{}", |text| text.settings.history)),
+        ("settings status", Object(Page::Settings, "/apply-status/{}", |text| text.lists.status)),
+        ("settings test", Object(Page::Settings, "/apply-status/{}", |text| text.lists.test)),
+        ("backup-schedule", Below(Page::Backup, "-schedule", |text| text.backup_schedule.title)),
+        ("backup FILE", Below(Page::Backup, "-schedule", |text| text.settings.backup)),
+        ("recovery-kit", Below(Page::Backup, "-schedule", |text| text.settings.backup)),
+        ("rollout", Section(Page::Updates)),
+        ("cert show", Object(Page::Certs, "/certs/{}", |text| text.shell.summary)),
+        ("cert", Section(Page::Certs)),
+        ("pool", Section(Page::Pools)),
+        ("grant", Section(Page::Permissions)),
+        ("user list", Below(Page::Permissions, "?tab=users", |text| text.permissions.users_panel)),
+        ("group list", Below(Page::Permissions, "?tab=groups", |text| text.permissions.groups)),
+        ("role", Below(Page::Permissions, "?tab=roles", |text| text.permissions.roles)),
+        ("token", Below(Page::Permissions, "?tab=tokens", |text| text.permissions.tokens)),
         ("task list", Section(Page::Tasks)),
         ("task show", Section(Page::Tasks)),
         ("task follow", Section(Page::Tasks)),
     ]
 };
 
-fn find_destination(code: &str) -> Option<Destination> {
-    let command = code.strip_prefix("peerage ")?;
-    let (_, destination) = COMMANDS.iter().find(|(start, _)| {
-        command.strip_prefix(start).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
-    })?;
-    Some(*destination)
+/// The verbs that precede a command, each with the one for a link.
+const VERBS: [(&str, &str); 4] =
+    [("run ", "use "), ("Run ", "Use "), ("runs ", "uses "), ("執行 ", "使用")];
+
+/// What a page shows for a command.
+struct Link {
+    url: Option<String>,
+    text: String,
+    /// Whether it says all that the command does. The name of a list does not.
+    is_exact: bool,
+}
+
+/// Returns where a command leads, and its arguments.
+fn find_destination(code: &str) -> Option<(Destination, Vec<&str>)> {
+    // The page that removes a guest always deletes its disks.
+    let command = code.strip_prefix("peerage ").filter(|_| !code.contains("--keep-disks"))?;
+    COMMANDS.iter().find_map(|(start, destination)| {
+        let rest = command.strip_prefix(start)?;
+        (rest.is_empty() || rest.starts_with(' '))
+            .then(|| (*destination, rest.split_whitespace().collect()))
+    })
+}
+
+/// Returns whether an argument names something, unlike a flag, `NODE` or `(hidden)`.
+fn is_name(word: &str) -> bool {
+    !word.starts_with(['-', '(']) && !word.bytes().all(|byte| byte.is_ascii_uppercase())
 }
 
 impl View {
-    /// Renders a piece of code from the message `english`. In "run COMMAND", only the arguments say
-    /// what to change, so that command stays, and the link follows it.
-    pub(super) fn render_code(&self, code: &str, english: &str) -> Markup {
-        let starts_sentence = english.strip_prefix('`').is_some_and(|rest| rest.starts_with(code));
-        let Some(link) =
-            find_destination(code).and_then(|to| self.render_link(to, starts_sentence))
+    /// Renders a piece of code from the message `english`, after the `prose` that leads up to it.
+    pub(super) fn render_with_code(&self, prose: &str, code: &str, english: &str) -> Markup {
+        let (before, after) = english.split_once(&format!("`{code}`")).unwrap_or((english, ""));
+        let is_order = before.ends_with("run ") || before.ends_with("Run ");
+        // A page does not act as root, or on another host. Outside of a cluster, there are no pages.
+        let needs_shell = after.starts_with(" as root")
+            || (is_order && after.starts_with(" on "))
+            || self.cluster_name().is_empty();
+        let destination = find_destination(code).filter(|_| !needs_shell);
+        let Some(link) = destination.and_then(|(to, arguments)| self.find_link(to, &arguments))
         else {
-            return html! { code { (code) } };
+            return html! { (self.render_with_times(prose)) (render_code(code)) };
         };
-        if english.to_lowercase().contains(&format!("run `{}", code.to_lowercase())) {
-            return html! { code { (code) } " (" (link) ")" };
+
+        let text = capitalize_if(before.is_empty(), link.text);
+        let anchor = match link.url {
+            Some(url) => html! { a.in-text href=(url) { (text) } },
+            None => html! { (text) },
+        };
+        // In "run COMMAND", only the command says what to do.
+        if is_order && !link.is_exact {
+            return html! { (self.render_with_times(prose)) code { (code) } " (" (anchor) ")" };
         }
-        link
+        let mut prose = prose.to_owned();
+        for (verb, replacement) in VERBS {
+            if let Some(start) = prose.strip_suffix(verb) {
+                prose = format!("{start}{replacement}");
+            }
+        }
+        let values = code.split(' ').filter_map(|word| self.describe_value(word));
+        html! {
+            (self.render_with_times(&prose)) (anchor)
+            @for value in values { ((self.messages().guest_pages.with_value)(value)) }
+        }
     }
 
-    fn render_link(&self, destination: Destination, starts_sentence: bool) -> Option<Markup> {
+    fn find_link(&self, destination: Destination, arguments: &[&str]) -> Option<Link> {
         let messages = self.messages();
-        let guest_page = self.guest_context.get().map(|context| context.url.as_str());
-        let (url, title) = match destination {
-            Destination::Section(page) if self.can_open(page) => {
-                (page.path().to_owned(), page.label(self.language))
+        let labels = &messages.guest_pages;
+        let name = arguments.first().copied().filter(|word| is_name(word));
+        let (page, url, text) = match (destination, name) {
+            (Destination::Object(page, path, title), Some(name)) => {
+                let url = path.replace("{}", &url_encoded(name, true));
+                (page, url, (labels.page_of)(title(messages), name))
             }
-            Destination::Below(page, path, title) if self.can_open(page) => {
-                (format!("{}{path}", page.path()), title(messages))
+            (Destination::Section(page) | Destination::Object(page, ..), _) => {
+                let text = (labels.page_named)(page.label(self.language));
+                let link = Link { url: Some(page.path().to_owned()), text, is_exact: false };
+                return self.can_open(page).then_some(link);
             }
-            Destination::GuestTab(path, title) => match guest_page {
-                Some(page) => (format!("{page}{path}"), title(messages)),
-                None => {
-                    let text = (messages.guest_pages.tab_named)(title(messages));
-                    return Some(html! { (capitalize_if(starts_sentence, text)) });
-                }
-            },
-            Destination::GuestButton(label) => {
-                let text = (messages.guest_pages.button_named)(label(messages));
-                return Some(html! { (capitalize_if(starts_sentence, text)) });
+            (Destination::Below(page, path, title), _) => {
+                (page, format!("{}{path}", page.path()), (labels.page_named)(title(messages)))
             }
-            Destination::Section(_) | Destination::Below(..) => return None,
+            (Destination::Button(page, label), _) => {
+                (page, page.path().to_owned(), (labels.button_named)(label(messages)))
+            }
+            (Destination::GuestButton(label), _) => {
+                let text = (labels.button_named)(label(messages));
+                return Some(Link { url: self.find_guest_page(name), text, is_exact: true });
+            }
+            (Destination::GuestTab(path, title), _) => {
+                return Some(self.link_to_guest(name, path, title(messages), arguments));
+            }
         };
-        let text = (messages.guest_pages.page_named)(title);
-        Some(html! { a.in-text href=(url) { (capitalize_if(starts_sentence, text)) } })
+        self.can_open(page).then_some(Link { url: Some(url), text, is_exact: true })
     }
+
+    fn link_to_guest(
+        &self,
+        name: Option<&str>,
+        path: &str,
+        title: &str,
+        arguments: &[&str],
+    ) -> Link {
+        let labels = &self.messages().guest_pages;
+        let is_hardware = path == "/hardware";
+        let form = if is_hardware { self.find_form(arguments) } else { None };
+        let is_exact = form.is_some() || !is_hardware;
+        let (title, path) = form.unwrap_or((title, path.to_owned()));
+        let url = self.find_guest_page(name).map(|page| page + &path);
+        let text = match name {
+            Some(name) => (labels.page_of)(title, &self.with_names(name)),
+            None if url.is_some() => (labels.page_named)(title),
+            None => (labels.tab_named)(title),
+        };
+        Link { url, text, is_exact }
+    }
+
+    /// Returns the title and the path of the form for the first flag of `guest set`.
+    fn find_form(&self, arguments: &[&str]) -> Option<(&str, String)> {
+        let at = arguments.iter().position(|word| word.starts_with("--"))?;
+        let (title, mut path) = self.find_input(&arguments[at][2..])?;
+        if path.ends_with('=') {
+            let device =
+                arguments.get(at + 1)?.split([',', '=']).next().filter(|word| is_name(word))?;
+            path += &url_encoded(device, false);
+        }
+        (!path.is_empty()).then_some((title, path))
+    }
+
+    /// Returns the URL of the guest `NAME` or `NODE/NAME`, or without a name, of this page's guest.
+    fn find_guest_page(&self, name: Option<&str>) -> Option<String> {
+        let current = self.guest_context.get().map(|context| context.url.clone());
+        let Some(name) = name else { return current };
+        let named = self.known_guests().filter(|guest| is_named(guest, name));
+        let mut urls = Vec::from_iter(named.map(guest_url));
+        if urls.len() == 1 { urls.pop() } else { current.filter(|url| urls.contains(url)) }
+    }
+}
+
+fn is_named(guest: &Guest, text: &str) -> bool {
+    let (node, name) = text.split_once('/').unwrap_or((guest.node.as_str(), text));
+    guest.node == node && (guest.name == name || guest.key == name)
 }
 
 fn capitalize_if(starts_sentence: bool, mut text: String) -> String {

@@ -14,6 +14,7 @@ mod certs;
 mod cluster;
 mod cluster_backups;
 mod command_links;
+mod doctor;
 mod find;
 mod guests;
 mod guide;
@@ -35,6 +36,7 @@ mod tree;
 mod view;
 mod vm_warnings;
 mod widgets;
+mod wording;
 
 use axum::Router;
 use axum::extract::{Extension, Request, State};
@@ -116,6 +118,7 @@ fn cluster_routes(agent: &Agent) -> Router<Agent> {
         .route("/nodes/{node}/alerts", post(monitor::resources::acknowledge_alert))
         .route("/nodes/{node}/disks", get(monitor::resources::show_disks))
         .route("/events", get(monitor::events::show_events))
+        .route(menu::Page::Doctor.path(), get(doctor::show_findings))
         .route("/find", get(find::show_search_results))
         .merge(cluster::routes())
         .merge(settings::routes())

@@ -16,6 +16,7 @@ use peerage_api::guests::failover::GetFailover;
 use peerage_api::guests::replication::GetReplication;
 use peerage_api::guests::snapshots::SNAPSHOT_ENGINES;
 use peerage_api::guests::{GetTree, Guest};
+use peerage_api::monitor::doctor::CheckNode;
 use peerage_api::monitor::events::FollowEvents;
 use peerage_api::rollout::updates::ListUpdates;
 use peerage_api::settings::ListDocuments;
@@ -55,6 +56,7 @@ pub(super) enum Page {
     Updates,
     Tasks,
     Events,
+    Doctor,
     Settings,
     Conflicts,
     Reachability,
@@ -86,6 +88,7 @@ const MENU: [&[(Page, Icon)]; 3] = [
         (Page::Updates, Icon::UPDATES),
         (Page::Tasks, Icon::TASKS),
         (Page::Events, Icon::EVENTS),
+        (Page::Doctor, Icon::AUDIT),
         (Page::Settings, Icon::SETTINGS),
     ],
 ];
@@ -117,6 +120,7 @@ impl Page {
             Self::Updates => "/updates",
             Self::Tasks => "/tasks",
             Self::Events => "/events",
+            Self::Doctor => "/doctor",
             Self::Settings => "/settings",
             Self::Conflicts => "/conflicts",
             Self::Reachability => "/reachability",
@@ -145,6 +149,7 @@ impl Page {
             Self::Updates => language.messages().updates.updates,
             Self::Tasks => language.messages().tasks.tasks,
             Self::Events => labels.events,
+            Self::Doctor => language.messages().summary.doctor,
             Self::Settings => labels.settings,
             Self::Conflicts => labels.conflicts,
             Self::Reachability => labels.reachability,
@@ -188,7 +193,7 @@ impl Page {
             Self::Replication => "replication",
             Self::Firewall => "firewall",
             Self::Updates => "updates",
-            Self::Tasks => "tasks-and-logs",
+            Self::Tasks | Self::Doctor => "tasks-and-logs",
             Self::Events | Self::Metrics => "monitoring",
             Self::Reachability => "troubleshooting",
         }
@@ -238,6 +243,7 @@ impl View {
             Page::Replication => GetReplication::PRIVILEGE,
             Page::Firewall => GetFirewall::PRIVILEGE,
             Page::Certs => ListCerts::PRIVILEGE,
+            Page::Doctor => CheckNode::PRIVILEGE,
             Page::Reachability => ListReach::PRIVILEGE,
             Page::Updates => ListUpdates::PRIVILEGE,
             Page::Backup if self.is_allowed(Privilege::GuestBackup.on(Resource::Anywhere)) => {

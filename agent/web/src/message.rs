@@ -112,12 +112,14 @@ impl View {
     /// Renders a message without changing its punctuation.
     pub(super) fn render_phrase(&self, english: &str) -> Markup {
         let translation = self.language.translate(english);
-        self.render_translation(&translation.text, english, translation.has_english)
+        let text = self.with_labels(&translation.text, english);
+        self.render_translation(&text, english, translation.has_english)
     }
 
     /// Renders a message as a sentence.
     pub(super) fn render_message(&self, english: &str) -> Markup {
-        let translation = self.language.translate(english);
+        let mut translation = self.language.translate(english);
+        translation.text = self.with_labels(&translation.text, english);
         let sentence = match self.language {
             _ if english.is_empty() => String::new(),
             Language::Chinese if !translation.text.is_ascii() => {
@@ -132,10 +134,15 @@ impl View {
     /// Renders text in which backticks mark code, with RFC 3339 times in the browser's zone.
     /// `original` is the English message, and `has_english` says that some of it is untranslated.
     fn render_translation(&self, text: &str, original: &str, has_english: bool) -> Markup {
+        let reworded = self.with_guest_kind(truncate(text, CHARS_MAX), original);
+        let parts = Vec::from_iter(reworded.split('`'));
         let rendered = html! {
-            @for (index, part) in truncate(text, CHARS_MAX).split('`').enumerate() {
-                @let is_code = index % 2 == 1;
-                @if is_code { (self.render_code(part, original)) } @else { (self.render_with_times(part)) }
+            @for pair in parts.chunks(2) {
+                @let prose = self.with_names(pair[0]);
+                @match pair.get(1) {
+                    Some(code) => (self.render_with_code(&prose, code, original)),
+                    None => (self.render_with_times(&prose)),
+                }
             }
         };
         if !has_english {

@@ -396,8 +396,16 @@ pub(super) fn render_validation_error(message: &str) -> Markup {
 pub(super) fn with_inline_code(text: &str) -> Markup {
     html! {
         @for (index, part) in text.split('`').enumerate() {
-            @if index % 2 == 0 { (part) } @else { code { (part) } }
+            @if index % 2 == 0 { (part) } @else { (render_code(part)) }
         }
+    }
+}
+
+/// Renders a piece of code. The command that prints a topic of the guide becomes a link to it.
+pub(super) fn render_code(code: &str) -> Markup {
+    match code.strip_prefix("peerage guide ").and_then(peerage_guide::Topic::named) {
+        Some(topic) => html! { a.in-text href={ "/guide/" (topic.name) } { (topic.title()) } },
+        None => html! { code { (code) } },
     }
 }
 

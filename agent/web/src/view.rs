@@ -14,11 +14,12 @@ use peerage_api::access::{Grant, ListGrants, ListUsers, User};
 use peerage_api::cluster::members::Member;
 use peerage_api::cluster::node::{GetStatus, Status};
 use peerage_api::guests::vms::{StorageUse, VmStorage};
-use peerage_api::guests::{Branch, GetGuest, Guest, GuestDetail};
+use peerage_api::guests::{Branch, GetGuest, Guest, GuestDetail, Kind};
 use peerage_api::monitor::events::Event;
 use peerage_api::monitor::jobs::FollowTask;
 use peerage_api::monitor::tasks::Task;
 use peerage_api::settings::{Document, Fields, ListDocuments, SetFields};
+use peerage_api::target::Target;
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ApiResult, ErrorCode, Listed, Operation, Restricted};
 use peerage_server::api::{
@@ -58,6 +59,7 @@ impl Theme {
 pub(super) struct GuestContext {
     /// The path of the guest's Summary.
     pub(super) url: String,
+    pub(super) kind: Kind,
     /// What each power action does to the guest, by the action's name.
     pub(super) effects: BTreeMap<String, String>,
     /// The guest's task that the URL's parameter `task` names.
@@ -95,6 +97,7 @@ pub(super) struct View {
     /// The documents of the storages that the user may see.
     storages: Vec<Document>,
     members: OnceLock<Vec<Member>>,
+    known_guests: OnceLock<Vec<Branch>>,
     permitted_nodes: OnceLock<Vec<NodeOutline>>,
     status: Option<Status>,
 }
@@ -129,6 +132,7 @@ impl FromRequestParts<Agent> for View {
             guest_context: OnceLock::new(),
             storages: Vec::new(),
             members: OnceLock::new(),
+            known_guests: OnceLock::new(),
             refresh_url: OnceLock::new(),
             permitted_nodes: OnceLock::new(),
             status: None,
@@ -158,6 +162,7 @@ impl View {
         let url = format!("/guests/{node_id}/{engine}/{}", url_encoded(key, false));
         self.guest_context.get_or_init(|| GuestContext {
             url,
+            kind: detail.guest.kind,
             effects: detail.effects.clone(),
             task,
         });
@@ -334,6 +339,15 @@ impl View {
             let caller = self.caller();
             caller.and_then(|caller| self.agent.members_for(caller).ok()).unwrap_or_default()
         })
+    }
+
+    /// Returns the cached guests that the user may see. It never waits for other nodes.
+    pub(super) fn known_guests(&self) -> impl Iterator<Item = &Guest> {
+        let branches = self.known_guests.get_or_init(|| match self.caller() {
+            Some(caller) => self.agent.cached_tree(caller, &Target::default()),
+            None => Vec::new(),
+        });
+        branches.iter().flat_map(|branch| &branch.guests)
     }
 
     /// Returns the names of the visible members that have a notice of this topic.

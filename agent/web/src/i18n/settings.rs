@@ -19,8 +19,8 @@ texts! {
         none: "Nothing is set yet", "尚無設定";
         none_how:
             "A setting made on any node applies to every node. Programs can read it through the \
-             API or with this command:",
-            "在任一節點的設定會在每個節點生效。程式可透過 API 或下列命令讀取：";
+             API.",
+            "在任一節點的設定會在每個節點生效。程式可透過 API 讀取。";
         none_fits: "No matching documents", "沒有符合的文件";
         new: "New document", "新文件";
         new_help:

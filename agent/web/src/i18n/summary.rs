@@ -6,6 +6,13 @@ texts! {
         nodes(usize):
             |count| if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") },
             |count| format!("{count} 個節點");
+        doctor: "Doctor", "診斷";
+        doctor_fact: "Checks the nodes and the cluster, and says what to do about each problem", "檢查各節點與叢集，並說明每個問題的處理方式";
+        check_again: "Check again", "重新檢查";
+        problems: "Problems", "問題";
+        no_problems: "No check has found a problem.", "所有檢查均未發現問題。";
+        passed(usize): |count| format!("Passed checks: {count}"), |count| format!("通過的檢查：{count}");
+        not_checked(&str): |nodes| format!("These nodes were not checked: {nodes}"), |nodes| format!("未檢查這些節點：{nodes}");
         notes: "Notes", "備註";
         is_in_maintenance: "It is in maintenance.", "此節點正在維護中。";
         needs_you: "Health", "健康狀態";

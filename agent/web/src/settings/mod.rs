@@ -205,7 +205,6 @@ async fn show_settings_list(view: View, Query(query): Query<SettingsListQuery>) 
                 @if total == 0 {
                     div.nil { h2 { (if sees_all { labels.none } else { labels.none_visible }) }
                         p { (labels.none_how) }
-                        div.cmd { code { "peerage settings list" } }
                     }
                 } @else {
                     form.tools role="search" {

@@ -194,7 +194,7 @@ fn render_row(view: &View, task: &Task, opened: Option<&Task>) -> Markup {
             td.nowrap { (node) }
             td { (record.user) @if let Some(via) = &record.via { " " small.soft { ((labels.via)(via)) } } }
             td.lead-c { a.opener href={ (url) "#t" (record.id) } aria-expanded=(opened.is_some()) { (action_label(view, &record.action)) } }
-            td.break { code { (record.target) } }
+            td.break { code { (view.with_names(&record.target)) } }
             td.nowrap { @if let Some(ms) = record.duration_ms { (view.format_duration(ms.div_ceil(1000))) } }
             td { (render_status(view, task)) }
         }
@@ -248,7 +248,7 @@ async fn show_bar_contents(view: View) -> Response {
                 @let record = &task.record;
                 span.newest data-running[record.status == TaskStatus::Running] {
                     (view.messages().tasks.latest) (view.messages().forms.space) (render_badge(&view, task)) " · "
-                    (action_label(&view, &record.action)) " " code { (record.target) }
+                    (action_label(&view, &record.action)) " " code { (view.with_names(&record.target)) }
                     " " (render_progress(&view, task))
                 }
             }
@@ -259,7 +259,7 @@ async fn show_bar_contents(view: View) -> Response {
                 tr data-key=(record.id) {
                     td { (view.render_time(time)) }
                     td.wide { (node) } td.wide { (record.user) }
-                    td.break { a.opener href=(task_url(&record.id)) { (action_label(&view, &record.action)) } " " code { (record.target) } }
+                    td.break { a.opener href=(task_url(&record.id)) { (action_label(&view, &record.action)) } " " code { (view.with_names(&record.target)) } }
                     td { (render_status(&view, task)) }
                 }
             }

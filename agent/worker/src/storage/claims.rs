@@ -107,11 +107,10 @@ pub(super) fn check_unclaimed(file: &FileRef) -> Result<()> {
     }
     fail!(
         Refused,
-        "{} is used by {}: remove each linked clone, or eject the CD; if that VM is gone for \
-         good, delete {}",
+        "{} is used by {}: remove each linked clone, or eject the CD; if that guest is gone for \
+         good, see `peerage guide images`",
         file.path(),
-        used_by,
-        first_claim_file.path()
+        used_by
     )
 }
 

@@ -102,7 +102,7 @@ pub(super) async fn render_path_picker(view: &View, input_id: &str) -> Markup {
             option value="" selected { (labels.pick_path) }
             option value="/" { "/ (" (labels.everything) ")" }
             @for (label, paths) in groups.iter().filter(|(_, paths)| !paths.is_empty()) {
-                optgroup label=(label) { @for path in paths.iter().take(PICKED_MAX) { option { (path) } } }
+                optgroup label=(label) { @for path in paths.iter().take(PICKED_MAX) { option value=(path) { (view.with_names(path)) } } }
             }
         }
     }

@@ -101,7 +101,7 @@ fn render_grant_row(
                 @else { (grant.role) }
             }
             td data-th=(labels.on) {
-                code { (grant.path) } @if grant.propagate { " " span.soft { (labels.and_below) } }
+                code title=(grant.path) { (view.with_names(&grant.path)) } @if grant.propagate { " " span.soft { (labels.and_below) } }
                 @if let Some(warning) = warning {
                     @let label = if grant.path.starts_with(POOLS_PATH) { view.messages().pools.warning } else { labels.unmatched };
                     span.sub2 { span.s.paused { (label) } " " (view.render_phrase(warning)) }
@@ -193,7 +193,7 @@ pub(super) fn build_removal_confirmation(view: &View, grant: &Grant) -> AccessCo
             dt { (if grant.forbid { labels.regains } else { labels.loses }) }
             dd { (labels.the_role) " " b { (grant.role) } }
             dt { (labels.on) }
-            dd { code { (grant.path) } @if grant.propagate { " " (labels.and_below) } }
+            dd { code title=(grant.path) { (view.with_names(&grant.path)) } @if grant.propagate { " " (labels.and_below) } }
         }
         @if kind == "local" && rank == "root" && !grant.forbid { p { (labels.root_keeps) } }
         p.soft { (if grant.forbid { labels.grants_hold } else { labels.others_hold }) }

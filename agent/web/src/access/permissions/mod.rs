@@ -301,7 +301,7 @@ async fn render_guest_permissions(
     });
     let forms = PageForms { page: &PermissionsPage::Guest(guest.to_owned()), rejected };
     let content = html! {
-        header.head { div { h2 { (Page::Permissions.label(view.language)) } ul.facts { li { code.break { (detail.path) } } } } }
+        header.head { div { h2 { (Page::Permissions.label(view.language)) } ul.facts { li { code.break title=(detail.path) { (view.with_names(&detail.path)) } } } } }
         div.stack { (grants::render_grants_panel(view, forms, &grants, &detail.path).await) (forms::render_unshown_error(view, rejected)) }
     };
     let response = view.render_guest_layout(&detail.guest, &content);

@@ -25,6 +25,10 @@ texts! {
         template_has_no_console: "A template does not run. Clone it to get a VM.", "範本不會執行。請複製範本以建立虛擬機。";
         keyboard: "Keyboard", "鍵盤";
         page_named(&str): |page| format!("the {page} page"), |page| format!("「{page}」頁面");
+        page_of(&str, &str): |page, name| format!("the {page} page of {name}"), |page, name| format!("{name} 的「{page}」頁面");
+        input_named(&str): |label| format!("“{label}”"), |label| format!("「{label}」");
+        with_value(&str): |value| format!(" ({value})"), |value| format!("（{value}）");
+        end_maintenance: "End maintenance", "結束維護";
         tab_named(&str): |tab| format!("the guest's {tab} page"), |tab| format!("該客體的「{tab}」頁面");
         pending_items(&str): |items| format!(": {items}. "), |items| format!("：{items}。");
         button_named(&str): |label| format!("the {label} button"), |label| format!("「{label}」按鈕");

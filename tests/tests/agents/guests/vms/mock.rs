@@ -213,7 +213,7 @@ impl HostState {
         {
             let message = format!(
                 "/mnt/{image} is used by {}/{id}: remove each linked clone, or eject the CD; if \
-                 that VM is gone for good, delete /mnt/nas1/.peerage/{id}.use",
+                 that guest is gone for good, see `peerage guide images`",
                 context["node"].as_str().unwrap()
             );
             return Err(json!({"kind": "refused", "message": message}));

@@ -19,7 +19,7 @@ use peerage_types::notice::NoticeTopic;
 use tokio::time::timeout;
 
 use crate::api::cluster::status::notice_to_api;
-use crate::api::{Agent, Serve, WebStatus};
+use crate::api::{Agent, Serve, Target, WebStatus};
 
 /// The sections whose documents a node applies to its host.
 const APPLIED_SECTIONS: [&str; 9] = [
@@ -85,6 +85,17 @@ impl Serve<CheckNode> for Agent {
 }
 
 impl Agent {
+    /// Runs the checks of a member, which may be this node.
+    ///
+    /// # Errors
+    /// The member does not answer, or the caller may not see it.
+    pub async fn check_member(&self, caller: &Caller, node: &str) -> ApiResult<Vec<Finding>> {
+        match self.resolve_target(node)? {
+            Target::Here => self.serve_authorized(caller, CheckNode::default()).await,
+            Target::There(node) => self.ask(caller, node, &CheckNode::default()).await,
+        }
+    }
+
     /// Converts the node's notices, except those that another check covers.
     fn check_notices(&self, caller: &Caller, has_document_findings: bool) -> Vec<Finding> {
         let notices = self.node.notices().subscribe().borrow().clone();
