@@ -123,7 +123,7 @@ impl View {
                 @let segment = url_encoded(id, false);
                 @let is_here = self.current_storage() == Some(&segment);
                 li.storage data-key={ "storage-" (id) } {
-                    a href={ "/storage/" (segment) "/content" } aria-current=[is_here.then_some("true")] {
+                    a href={ "/storage/" (segment) "/summary" } aria-current=[is_here.then_some("true")] {
                         (Icon::STORAGE)
                         span { (id) }
                         span.vh { " " (self.messages().shell.storage) }

@@ -143,6 +143,7 @@ async fn render_content(
                 }
             }
         } }
+        (render_storage_tabs(view, id))
         @if let Some(storage) = storage.filter(|storage| !storage.shared || list.is_err()) {
             (render_node_tabs(view, storage, &content_url(id), node.as_deref()))
         }
@@ -182,6 +183,7 @@ async fn render_without_images(
     let vm_data = render_vm_data(view, id, view.query_value("node").as_deref(), is_shared).await;
     let content = html! {
         header.head { div { h1 { (title) } ul.facts { li { (id) } } } }
+        (render_storage_tabs(view, id))
         div.stack #content {
             (task)
             (vm_data)
@@ -224,6 +226,21 @@ fn render_forms(
             // user who has signed in.
             @if view.impersonator.is_none() { (forms::render_upload_form(view, location)) }
             (form.render(view, location, error))
+        }
+    }
+}
+
+/// Renders the links between the Summary and the Content of a storage whose settings the user may read.
+pub(crate) fn render_storage_tabs(view: &View, id: &str) -> Markup {
+    let messages = view.messages();
+    html! {
+        @if view.storages().any(|(other, _)| other == id) {
+            nav.tabs #storage-tabs aria-label=(messages.shell.storage) {
+                @for (tab, label) in [("summary", messages.shell.summary), ("content", messages.images.content)] {
+                    a href={ "/storage/" (url_encoded(id, false)) "/" (tab) }
+                        aria-current=[view.current_path().ends_with(tab).then_some("page")] { (label) }
+                }
+            }
         }
     }
 }

@@ -4,6 +4,7 @@
 mod add_menu;
 mod singleton;
 mod status;
+mod summary;
 mod table;
 mod thresholds;
 
@@ -41,7 +42,16 @@ const REVERT_SHOWN_SECONDS: u64 = 600;
 
 pub(crate) fn routes() -> Router<Agent> {
     let pages = Page::in_menu().filter(|page| !page.sections().is_empty());
-    let router = Router::new().route("/nodes/{node}/network", get(show_node_network));
+    let router = Router::new()
+        .route("/nodes/{node}/network", get(show_node_network))
+        .route(
+            "/storage/{storage}/summary",
+            get(|view, id| summary::show_summary(view, id, Page::Storage)),
+        )
+        .route(
+            "/network/{network}/summary",
+            get(|view, id| summary::show_summary(view, id, Page::Network)),
+        );
     pages.fold(router, |router, page| {
         router.route(page.path(), get(move |view| show_page(view, page)))
     })

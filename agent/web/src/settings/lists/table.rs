@@ -97,7 +97,7 @@ pub(super) fn render_documents(
                     @let path = &row.document.path;
                     @let is_open = status::is_open(view, path) && !row.lacks_matcher && !row.nodes.is_empty();
                     tr.opened[is_open] data-key=(path) {
-                        td.lead-c data-depth=[(row.depth > 0).then_some(row.depth)] { a href=(document_url(path)) { b { (row.id) } } }
+                        td.lead-c data-depth=[(row.depth > 0).then_some(row.depth)] { a href=(row_url(section, row)) { b { (row.id) } } }
                         @if !section.types.is_empty() { td.nowrap { (type_label(view, section, row.text(TYPE).unwrap_or_default())) } }
                         td.line { (render_summary(view, path, &row.document.fields, &[TYPE, "disable"])) }
                         @if section.name == "storage" {
@@ -124,6 +124,16 @@ pub(super) fn render_documents(
         @if rows.len() > ROWS_MAX {
             div.foot { a href={ "/settings?section=" (section.name) } { ((view.messages().settings.more)(rows.len() - ROWS_MAX)) } }
         }
+    }
+}
+
+/// Returns where the name of a row leads: to its Summary if it has one, and else to its form.
+fn row_url(section: &Section, row: &Row<'_>) -> String {
+    match section.name {
+        "storage" | "network" => {
+            format!("/{}/{}/summary", section.name, url_encoded(row.id, false))
+        }
+        _ => document_url(&row.document.path),
     }
 }
 
