@@ -11,6 +11,7 @@ mod details;
 mod devices;
 mod edit;
 mod failover;
+mod failover_checklist;
 mod fields;
 mod firewall;
 mod job;

@@ -48,6 +48,17 @@ texts! {
             |age, storage| format!("from a replica that is at most {age} old, with its lease on {storage}"),
             |age, storage| format!("使用最多 {age} 前的複本，租約位於 {storage}");
         preferred_node(usize): |place| format!("Preferred node {place}"), |place| format!("偏好節點 {place}");
+        checklist(&str): |name| format!("What {name} needs for failover"), |name| format!("{name} 啟用容錯移轉的條件");
+        own_node_ready: "Its node allows failover, and has a watchdog.", "其節點允許容錯移轉，且有看門狗。";
+        other_node_ready: "Another node allows failover, and has a watchdog.", "另有節點允許容錯移轉，且有看門狗。";
+        allow_how: "The host needs an NFS 4 storage and the package sanlock. Then run this there as root:", "主機需要 NFS 4 儲存空間與 sanlock 套件。接著請在該主機上以 root 執行：";
+        disks_ready: "Its disks are on one shared storage, or are replicated.", "其磁碟位於同一個共用儲存空間，或已設定複寫。";
+        add_share: "Add an NFS 4 storage, which holds the lease.", "新增 NFS 4 儲存空間以存放租約。";
+        move_disks: "Move all disks to one NFS 4 storage, or to an RBD storage that names one for its leases.", "將所有磁碟移至同一個 NFS 4 儲存空間，或已指定租約儲存的 RBD 儲存空間。";
+        or_replicate: "Or replicate the VM to another node.", "或將虛擬機複寫至其他節點。";
+        no_devices: "It has no device of its host.", "未使用主機的裝置。";
+        no_cache: "The host does not cache the writes to its disks.", "主機不會快取其磁碟的寫入。";
+        node_agrees: "Its node finds no other obstacle.", "其節點未發現其他障礙。";
         must_accept: "Read the warnings below, and accept them to go on.", "請閱讀下方的警告，接受後才能繼續。";
         accept: "I accept these consequences", "我接受這些後果";
     }

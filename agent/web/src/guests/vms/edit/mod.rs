@@ -18,6 +18,7 @@ use peerage_api::{ApiError, ErrorCode};
 use self::fields::render_fields;
 use self::kind::{EditKind, FormLabels};
 use super::failover;
+use super::failover_checklist::render_checklist;
 use super::job::follow_vm_task;
 use super::offers::ImageOffers;
 use super::passthrough::fetch_offers;
@@ -120,6 +121,11 @@ async fn load_form(
     let needs_consent = error.is_some_and(|error| error.about(failover::ACCEPT).is_some());
     let consequences = if needs_consent { fetch_warnings(page, kind, entries).await } else { None };
 
+    let checklist = match kind {
+        EditKind::Failover if vm.failover.is_none() => render_checklist(page).await,
+        _ => Markup::default(),
+    };
+
     let labels = &view.messages().vms;
     let FormLabels { title, button } = kind.labels(view, vm);
     let form = Widgets::render_form(view, entries, error, |widgets| {
@@ -133,7 +139,7 @@ async fn load_form(
             }
             @if offers_force(entries, error) { (widgets.field("force", labels.force).checkbox()) }
         };
-        render_form_element(page, kind, &body, button)
+        html! { (checklist) (render_form_element(page, kind, &body, button)) }
     });
     let content =
         html! { div.stack.page-narrow { (page.if_permitted(Privilege::GuestModify, form)) } };
