@@ -22,7 +22,7 @@ texts! {
         remove_title(&str): |pool| format!("Remove the pool {pool}"), |pool| format!("移除資源集區 {pool}");
         remove_means: "Its permissions are removed permanently. Its guests are kept.", "其權限會永久移除，其客體則會保留。";
         no_pool: "None", "無";
-        pool_help: "Its permissions and backup jobs apply to the VM.", "其權限與備份工作會套用至此虛擬機。";
+        pool_help: "Its permissions and backup jobs apply to the guest.", "其權限與備份工作會套用至此客體。";
         warning: "Warning", "警告";
         no_usable_images: "You see only the images of storages on which you have the privilege `settings.use`. An administrator can give you the role `ResourceUser` on a storage.", "您只看得到具有 `settings.use` 權限之儲存空間上的映像檔。管理員可以在儲存空間上授予您 `ResourceUser` 角色。";
     }

@@ -4,7 +4,7 @@ texts! {
     /// Messages for scheduled backups.
     BackupSchedule {
         title: "Scheduled backups of the configuration", "組態的排程備份";
-        fact: "VMs, and the configuration of the cluster: its settings, users, secrets and keys", "虛擬機，以及叢集的組態：設定、使用者、機密與金鑰";
+        fact: "Guests, and the configuration of the cluster: its settings, users, secrets and keys", "客體，以及叢集的組態：設定、使用者、機密與金鑰";
         none: "No backups of the configuration are scheduled.", "尚未排程組態的備份。";
         last: "Last backup", "上次備份";
         next: "Next backup", "下次備份";

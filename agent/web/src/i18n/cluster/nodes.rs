@@ -136,7 +136,7 @@ texts! {
         signs_out:
             "You were signed in as a user of that cluster. To continue on this node, sign in again.",
             "您原本以該叢集的使用者登入。若要繼續使用本節點，請重新登入。";
-        vms_affected: "The change was made, and affects VMs", "變更已完成，且會影響虛擬機";
+        vms_affected: "The change was made, and affects guests", "變更已完成，且會影響客體";
         go_on: "Continue", "繼續";
         leave_it(&str): |node| format!("Take {node} out of the cluster"), |node| format!("讓 {node} 離開");
     }

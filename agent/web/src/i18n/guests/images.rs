@@ -13,7 +13,7 @@ texts! {
         format: "Format", "格式";
         size: "Size", "大小";
         disk_size: "Disk size", "磁碟大小";
-        used_by: "Used by VMs", "使用中的虛擬機";
+        used_by: "Used by guests", "使用中的客體";
         age: "Age", "存放時間";
         unusable: "Unusable", "無法使用";
         upload: "Upload", "上傳";

@@ -40,7 +40,7 @@ texts! {
         doubted: "Migration in doubt", "遷移狀態未定";
         in_progress: "In progress", "進行中";
         in_doubt: "In doubt", "狀態未定";
-        banner(&str): |nodes| format!("The migration of a VM is in doubt on {nodes}."), |nodes| format!("{nodes} 上有虛擬機的遷移狀態未定。");
+        banner(&str): |nodes| format!("The migration of a guest is in doubt on {nodes}."), |nodes| format!("{nodes} 上有客體的遷移狀態未定。");
         see_why: "See what to do", "查看處理方式";
         none: "No migration is running or in doubt.", "沒有進行中或狀態未定的遷移。";
         missing(&str): |nodes| format!("The migrations of these nodes are unknown, because they do not answer: {nodes}"), |nodes| format!("下列節點沒有回應，其遷移狀態不明：{nodes}");

@@ -22,7 +22,7 @@ texts! {
             |engine, user| format!("{engine} of the user {user}"),
             |engine, user| format!("{engine}（使用者 {user}）");
         not_running(&str): |name| format!("{name} is not running."), |name| format!("{name} 未在執行。");
-        template_has_no_console: "A template does not run. Clone it to get a VM.", "範本不會執行。請複製範本以建立虛擬機。";
+        template_has_no_console: "A template does not run. Clone it to get a guest.", "範本不會執行。請複製範本以建立客體。";
         keyboard: "Keyboard", "鍵盤";
         page_named(&str): |page| format!("the {page} page"), |page| format!("「{page}」頁面");
         page_of(&str, &str): |page, name| format!("the {page} page of {name}"), |page, name| format!("{name} 的「{page}」頁面");
@@ -32,15 +32,15 @@ texts! {
         tab_named(&str): |tab| format!("the guest's {tab} page"), |tab| format!("該客體的「{tab}」頁面");
         pending_items(&str): |items| format!(": {items}. "), |items| format!("：{items}。");
         button_named(&str): |label| format!("the {label} button"), |label| format!("「{label}」按鈕");
-        vm_disks: "Disks of VMs", "虛擬機磁碟";
-        no_vm_disks: "No VM has a disk on this storage.", "沒有虛擬機的磁碟位於此儲存空間。";
+        vm_disks: "Disks of guests", "客體磁碟";
+        no_vm_disks: "No guest has a disk on this storage.", "沒有客體的磁碟位於此儲存空間。";
         no_content: "This storage is disabled, or is not used for images, disks or backups.", "此儲存空間已停用，或未用於映像檔、磁碟或備份。";
-        hidden_vms: "VMs that you may not see", "您無權查看的虛擬機";
+        hidden_vms: "Guests that you may not see", "您無權查看的客體";
         volume: "Volume", "磁碟區";
         unknown_disks(&str):
-            |nodes| format!("The disks of the VMs on these nodes are unknown: {nodes}"),
-            |nodes| format!("無法得知這些節點上虛擬機的磁碟：{nodes}");
-        backup_vms_tab: "VMs", "虛擬機";
+            |nodes| format!("The disks of the guests on these nodes are unknown: {nodes}"),
+            |nodes| format!("無法得知這些節點上客體的磁碟：{nodes}");
+        backup_vms_tab: "Guests", "客體";
         backup_configuration_tab: "Configuration", "組態";
 
         snapshot: "Snapshot", "建立快照";
@@ -58,13 +58,13 @@ texts! {
         too_many_batches: "Too many selections are being worked on. Try again when one has ended.", "正在處理的選取項目過多，請等其中一項結束後再試。";
 
         selection: "Back up", "備份對象";
-        all_vms: "All VMs", "所有虛擬機";
-        selected_vms: "Selected VMs", "選取的虛擬機";
-        pooled_vms: "VMs of a pool", "某資源集區的虛擬機";
-        tagged_vms: "VMs with a tag", "具有某標籤的虛擬機";
-        filtered_vms: "VMs that match a filter", "符合篩選條件的虛擬機";
+        all_vms: "All guests", "所有客體";
+        selected_vms: "Selected guests", "選取的客體";
+        pooled_vms: "Guests of a pool", "某資源集區的客體";
+        tagged_vms: "Guests with a tag", "具有某標籤的客體";
+        filtered_vms: "Guests that match a filter", "符合篩選條件的客體";
         tag: "Tag", "標籤";
-        choose_vm: "Select at least one VM.", "請至少選取一台虛擬機。";
+        choose_vm: "Select at least one guest.", "請至少選取一個客體。";
         choose: "Choose…", "請選擇…";
         choose_value: "Choose one from the list.", "請從清單中選擇。";
         daily: "Every day", "每天";
@@ -83,7 +83,7 @@ texts! {
         keep_weekly: "Weekly", "每週";
         keep_monthly: "Monthly", "每月";
         keep_yearly: "Yearly", "每年";
-        keep: "Backups to keep of each VM", "每台虛擬機保留的備份數";
+        keep: "Backups to keep of each guest", "每個客體保留的備份數";
         keep_help: "The others are deleted after each run. If all fields are empty, every backup is kept.", "其餘備份會在每次執行後刪除。若全部留空，則保留所有備份。";
         keeps_all: "All backups", "所有備份";
         verification: "Verification", "驗證";

@@ -11,10 +11,10 @@ texts! {
         any_order: "After those that have an order", "在已設定順序者之後";
         order: "Order", "順序";
         order_help: "A lower number starts earlier at boot, and shuts down later with the host.", "數字越小，開機時越早啟動，隨主機關機時越晚關閉。";
-        up: "Delay until the next VM (s)", "啟動下一台虛擬機前的延遲（秒）";
+        up: "Delay until the next guest (s)", "啟動下一個客體前的延遲（秒）";
         down: "Shutdown timeout (s)", "關機逾時（秒）";
-        down_help: "The VM is forced off after this time. The default is 300.", "超過這個時間後會強制關閉虛擬機。預設為 300。";
-        then_waits(u16): |seconds| format!("next VM after {seconds} s"), |seconds| format!("{seconds} 秒後啟動下一台");
+        down_help: "The guest is forced off after this time. The default is 300.", "超過這個時間後會強制關閉客體。預設為 300。";
+        then_waits(u16): |seconds| format!("next guest after {seconds} s"), |seconds| format!("{seconds} 秒後啟動下一個");
         forced_after(u16): |seconds| format!("shutdown within {seconds} s"), |seconds| format!("關機逾時 {seconds} 秒");
         enter_seconds: "Enter a number of seconds from 0 to 65535.", "請輸入 0 到 65535 之間的秒數。";
         enter_number: "Enter a whole number, such as 1.", "請輸入整數，例如 1。";
@@ -29,7 +29,7 @@ texts! {
         type_name(&str):
             |name| format!("Type {name} to confirm. Nothing was changed."),
             |name| format!("請輸入 {name} 以確認。未做任何變更。");
-        start_restored: "Start the VM afterwards", "還原後啟動虛擬機";
+        start_restored: "Start the guest afterwards", "還原後啟動客體";
         restore_disk: "Restore one disk", "還原單一磁碟";
         restore_disk_means: "The disk is added to a VM, which may be running. Mount it in the guest, and copy the files that you need.", "磁碟會加入一台虛擬機，該虛擬機可以正在執行。請在客體中掛載它，並複製需要的檔案。";
         duplicate_uuids: "The copy has the file system UUIDs of its original. Remove it before the guest boots again.", "複本的檔案系統 UUID 與原磁碟相同。請在客體再次開機前將它移除。";

@@ -6,7 +6,7 @@ texts! {
         import: "Import", "匯入";
         import_vm: "Import VM", "匯入虛擬機";
         about: "From Proxmox VE, VMware or VirtualBox", "來自 Proxmox VE、VMware 或 VirtualBox";
-        archives: "Archives of VMs", "虛擬機封存檔";
+        archives: "Archives of guests", "客體封存檔";
         none: "This storage has no vzdump archive or OVA that you may read.", "此儲存空間沒有您可讀取的 vzdump 封存檔或 OVA。";
         no_storages:
             "No storage that you may use has the content type import, images or backup.",
@@ -27,12 +27,12 @@ texts! {
         read_again: "Read again", "重新讀取";
         new_uuid: "New UUID", "使用新的 UUID";
         new_macs: "New MAC addresses", "使用新的 MAC 位址";
-        second_copy: "For a second copy of a VM.", "用於同一部虛擬機的第二份複本。";
+        second_copy: "For a second copy of a guest.", "用於同一個客體的第二份複本。";
         differences: "Differences from the original", "與原始虛擬機的差異";
         no_differences: "The guest sees the same hardware.", "客體看到的硬體完全相同。";
         needs_consent: "Needs consent", "需要同意";
         consent: "I accept these differences", "我接受這些差異";
-        stays_stopped: "The archive is not changed, and the VM stays stopped.", "封存檔不會被變更，虛擬機會保持停止。";
+        stays_stopped: "The archive is not changed, and the guest stays stopped.", "封存檔不會被變更，客體會保持停止。";
         quirks: "Hardware quirks", "硬體特例";
         notes: "Notes", "備註";
     }

@@ -7,18 +7,18 @@ texts! {
         create: "Create", "建立";
         create_fact: "Enter a name, an image and a way to log in.", "請輸入名稱、映像檔與登入方式。";
         reviewed_first: "You review it before it is created.", "建立前可以先檢視。";
-        plan: "The new VM", "新的虛擬機";
+        plan: "The new guest", "新的客體";
         name: "Name", "名稱";
         name_help: "Letters, digits, hyphens and dots.", "可使用英文字母、數字、連字號與句點。";
         reload_node: "Reload choices", "重新載入選項";
         node_help(&str): |free| format!("{free} of memory is free."), |free| format!("可用記憶體 {free}。");
-        no_node: "No node on which you may create VMs is online.", "您可以建立虛擬機的節點都不在線上。";
+        no_node: "No node on which you may create guests is online.", "您可以建立客體的節點都不在線上。";
         image_help: "A disk image becomes the first disk. An ISO image goes into the CD drive.", "磁碟映像檔會成為第一個磁碟，ISO 映像檔則放入光碟機。";
         add_image: "Add an image:", "新增映像檔：";
         no_image: "None (an empty disk)", "無（空白磁碟）";
         no_images: "This node has no suitable image yet. Add one to a storage:", "此節點還沒有適用的映像檔。請新增至儲存空間：";
         no_storages: "This node has no active storage for disks. Add one with the content type `images`:", "此節點沒有可存放磁碟的儲存空間。請新增內容類型含 `images` 的儲存空間：";
-        no_networks: "This node has no active network for VMs.", "此節點沒有可供虛擬機使用的網路。";
+        no_networks: "This node has no active network for guests.", "此節點沒有可供客體使用的網路。";
         no_usable_storages:
             "This node has no active storage for disks that you may use. Ask an administrator for one, and for the privilege `settings.use` on it.",
             "此節點沒有您可用來存放磁碟的儲存空間。請向管理員申請儲存空間及其 `settings.use` 權限。";
@@ -125,8 +125,8 @@ texts! {
             "If the running VM uses the disk, it is only detached. Remove it again to delete it.",
             "若執行中的虛擬機正在使用此磁碟，則只會卸離。再移除一次即可刪除。";
         remove_card_means: "The guest loses its connection through this device.", "客體將失去經由此裝置的連線。";
-        no_device: "The VM no longer has this device.", "虛擬機已沒有此裝置。";
-        changed_meanwhile: "The VM has changed since you opened this page. Check it, and confirm again.", "開啟此頁面後虛擬機已有變更。請檢查後再次確認。";
+        no_device: "The guest no longer has this device.", "客體已沒有此裝置。";
+        changed_meanwhile: "The guest has changed since you opened this page. Check it, and confirm again.", "開啟此頁面後客體已有變更。請檢查後再次確認。";
         accept_loss: "Delete this data. A disk that BitLocker has encrypted then needs its recovery key.", "刪除這些資料。以 BitLocker 加密的磁碟之後將需要修復金鑰。";
         force: "Discard the changes made with virsh, incus or lxc", "捨棄以 virsh、incus 或 lxc 所做的變更";
         template: "Template", "範本";
@@ -146,12 +146,12 @@ texts! {
         linked_clone: "Linked clone", "連結複本";
         full_clone: "Full clone", "完整複本";
         stop_first: "The guest is running. Shut it down first:", "客體正在執行，請先關機：";
-        unprotect_first: "The VM is protected. Turn that off first:", "虛擬機受到保護，請先關閉保護：";
+        unprotect_first: "The guest is protected. Turn that off first:", "客體受到保護，請先關閉保護：";
         remove_means(&str, &str):
             |name, node| format!("This deletes {name} on {node}, with its permissions, its tags and these disks. It cannot be undone."),
             |name, node| format!("這會刪除 {node} 上的 {name}，以及其權限、標籤與下列磁碟，且無法復原。");
         type_name(&str): |name| format!("Type `{name}` to confirm."), |name| format!("請輸入 `{name}` 以確認。");
-        wrong_name: "That is not the VM's name. Nothing was removed.", "這不是虛擬機的名稱，未移除任何項目。";
+        wrong_name: "That is not the guest's name. Nothing was removed.", "這不是客體的名稱，未移除任何項目。";
         continues: "The task continues if you leave this page.", "離開此頁面後，工作仍會繼續。";
     }
 }

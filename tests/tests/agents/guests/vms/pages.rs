@@ -78,7 +78,7 @@ fn backup_job_is_chosen_from_lists_and_a_selection_is_backed_up() {
     let form =
         "name=night&storage=vault&repeat=weekdays&time=21:30&zone=UTC&keep-daily=7&selection=vms";
     let (status, page) = post("/backup/job", form);
-    assert!(status == 400 && page.contains("Select at least one VM."), "{page}");
+    assert!(status == 400 && page.contains("Select at least one guest."), "{page}");
     // The job is disabled, so that it cannot add backups of its own.
     assert_eq!(post("/backup/job", &format!("{form}&vm.{}=true&disabled=true", ids[1])).0, 303);
     let job = &run(&fleet, "guest backup-job list --json").json()[0];

@@ -101,7 +101,7 @@ fn halt_crash_and_missing_disk_are_reported_until_they_end() {
     wait_for(host, "peerage doctor", "web: its QEMU has crashed");
     in_browser(host, |browser| {
         browser.open_page("/guests");
-        browser.click_text("Health of VMs");
+        browser.click_text("Health of guests");
         browser.inspect_page("vm-health");
         browser.click_text("pve-1/web");
         browser.click_text("Leave it off");

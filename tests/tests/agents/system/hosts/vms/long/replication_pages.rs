@@ -15,7 +15,7 @@ fn add_edit_and_remove_job(browser: &Browser) {
     browser.open_page("/replication");
     browser.click_text("Add job");
     browser.fill_field("Name", "prod");
-    browser.fill_field("VMs", "tag:prod");
+    browser.fill_field("Guests", "tag:prod");
     browser.click_text("Save");
     browser.wait_for_text("main", "Select at least one node");
     browser.click(TARGET);

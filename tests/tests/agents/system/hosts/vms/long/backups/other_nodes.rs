@@ -71,7 +71,7 @@ fn backups_are_listed_and_restored_from_any_node() {
 
         browser.open_page("/backup/vms");
         browser.click(&format!("a[href*='{}']", all[1]["backup"].as_str().unwrap()));
-        browser.choose_option("Restore as", "The original VM, in place");
+        browser.choose_option("Restore as", "The original guest, in place");
         browser.fill_field("Name", "a");
         browser.click("#restore button");
         browser.wait_for_text_within(LATER, "#output", "was restored");

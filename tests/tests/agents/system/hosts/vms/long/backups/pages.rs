@@ -52,7 +52,7 @@ fn vm_is_snapshotted_backed_up_and_restored_by_clicking() {
         browser.click_text("Add job");
         browser.fill_field("Name", "nightly");
         browser.choose_option("Storage", "san");
-        browser.choose_option("Back up", "Selected VMs");
+        browser.choose_option("Back up", "Selected guests");
         browser.click(".if-vms [type=checkbox]");
         browser.choose_option("Schedule", "Custom");
         browser.fill_field("Custom schedule", "0 2 * * *");

@@ -77,7 +77,7 @@ fn change_options(browser: &Browser) {
     browser.click("[aria-label='Edit Start and shutdown order']");
     reject(browser, "Order", "first", "whole number");
     browser.fill_field("Order", "2");
-    browser.fill_field("Delay until the next VM (s)", "30");
+    browser.fill_field("Delay until the next guest (s)", "30");
     inspect(browser, "start-order");
     save(browser, "Order 2");
 }
