@@ -1,15 +1,18 @@
 //! Runs one job for each guest of a selection, a few at a time. A failure does not stop the others.
+//!
+//! [`Reports`] prints the outcomes, so that every command for several guests has the same output.
 
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use peerage_api::guests::Guest;
+use peerage_api::monitor::tasks::warnings_in;
 use peerage_api::settings::GetDocument;
 use peerage_api::{ApiError, ErrorCode};
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::selector::{GuestSelection, select_guests, usage_error};
-use super::unique_name::{Risk, join_some};
+use super::selector::{GuestSelection, only_name, select_guests, select_preferred, usage_error};
+use super::unique_name::{Preference, Risk, join_some};
 use crate::jobs::wait_for_end;
 use crate::output::confirm::Confirmation;
 use crate::output::text::{format_count, to_single_line};
@@ -19,7 +22,7 @@ use crate::{CliError, CliResult, Client, Console};
 /// lower it.
 const CONCURRENCY: u8 = 8;
 
-#[derive(Debug, Clone, Copy, Args)]
+#[derive(Debug, Clone, Copy, Default, Args)]
 pub(super) struct BatchArgs {
     /// How many guests to work on at once, up to 8 and to max_workers in options [default: 1 for
     /// migrations and backups, otherwise 4]
@@ -43,6 +46,8 @@ pub(super) enum Submission {
     Task(String),
     /// A dry run has passed, with this message.
     Checked(String),
+    /// There is no job to wait for.
+    Ended(Box<GuestReport>),
 }
 
 /// The guests of a command, and how their jobs are run.
@@ -54,18 +59,20 @@ pub(super) struct Batch {
 
 /// The outcome for one guest, and an item of `--json`.
 #[derive(Serialize)]
-struct GuestReport {
+pub(super) struct GuestReport {
     guest: String,
-    status: Status,
+    pub(super) status: Status,
     message: String,
     task: Option<String>,
-    result: Value,
+    /// What `--json` prints if the command names only this guest.
+    pub(super) result: Value,
     error: Option<ApiError>,
+    warnings: Vec<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Status {
+pub(super) enum Status {
     Ok,
     Failed,
     /// The job was started, and its end could not be observed.
@@ -75,18 +82,40 @@ enum Status {
 }
 
 impl GuestReport {
-    fn new(guest: &Guest, status: Status, message: String) -> Self {
-        let guest = guest.full_name();
-        Self { guest, status, message, task: None, result: Value::Null, error: None }
+    fn new(guest: String, status: Status, message: String) -> Self {
+        let warnings = Vec::new();
+        Self { guest, status, message, task: None, result: Value::Null, error: None, warnings }
     }
 
-    fn from_error(guest: &Guest, status: Status, error: ApiError) -> Self {
-        let prefix = format!("{}: ", guest.full_name());
-        let message = error.message.trim_start_matches(&prefix).to_owned();
-        Self { error: Some(error), ..Self::new(guest, status, message) }
+    /// `guest` is the [full name](Guest::full_name).
+    pub(super) fn success(guest: String, message: String, result: &impl Serialize) -> Self {
+        Self { result: json!(result), ..Self::new(guest, Status::Ok, message) }
     }
 
-    fn print(&self, console: &mut Console) -> CliResult {
+    pub(super) fn failure(guest: String, error: ApiError) -> Self {
+        let mut report = Self::new(guest, Status::Failed, String::new());
+        report.fail(error);
+        report
+    }
+
+    pub(super) fn fail(&mut self, error: ApiError) {
+        self.status = Status::Failed;
+        self.message = error.message.trim_start_matches(&format!("{}: ", self.guest)).to_owned();
+        self.error = Some(error);
+    }
+
+    pub(super) fn of_task(self, task: String, status: Status) -> Self {
+        Self { task: Some(task), status, ..self }
+    }
+
+    pub(super) fn with_warnings(self, warnings: &[String]) -> Self {
+        Self { warnings: warnings.to_vec(), ..self }
+    }
+
+    pub(super) fn print(&self, console: &mut Console) -> CliResult {
+        for warning in &self.warnings {
+            console.warn(to_single_line(&format!("{}: warning: {warning}", self.guest)));
+        }
         let label = match self.status {
             Status::Ok | Status::Running => "",
             Status::Failed => "FAILED: ",
@@ -105,6 +134,69 @@ impl GuestReport {
     }
 }
 
+/// The outcomes of a command. `--json` prints them as a list, or only the result if the command
+/// names one guest.
+#[derive(Default)]
+pub(super) struct Reports {
+    pub(super) items: Vec<GuestReport>,
+    pub(super) is_single: bool,
+    /// Whether each item also has the fields of its result, where scripts for 0.4 read them.
+    repeats_results: bool,
+}
+
+impl Reports {
+    /// For a command that sends its requests itself, without a [`Batch`].
+    pub(super) fn of(selectors: &[String]) -> Self {
+        Self { items: Vec::new(), is_single: only_name(selectors).is_some(), repeats_results: true }
+    }
+
+    /// Prints an outcome. The failure of the only guest is the command's own error.
+    pub(super) fn add(&mut self, report: GuestReport, console: &mut Console) -> CliResult {
+        if self.is_single
+            && let Some(error) = &report.error
+        {
+            return Err(error.clone().into());
+        }
+        // A closed stdout must not leave the remaining guests out.
+        match report.print(console) {
+            Ok(()) | Err(CliError::PipeClosed) => self.items.push(report),
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Prints `--json`, and fails if any guest has.
+    pub(super) fn finish(self, console: &mut Console) -> CliResult {
+        if let [report] = &self.items[..]
+            && self.is_single
+        {
+            if console.wants_json() {
+                console.print_json(&report.result)?;
+            }
+            return report.error.clone().map_or(Ok(()), |error| Err(error.into()));
+        }
+
+        let attempts = self.items.iter().filter(|report| report.status != Status::Skipped).count();
+        if console.wants_json() {
+            console
+                .print_json(&Vec::from_iter(self.items.iter().map(|item| self.item_json(item))))?;
+        } else if attempts == 0 {
+            console.print_info("nothing to do");
+        }
+        Ok(check_reports(&self.items, attempts)?)
+    }
+
+    fn item_json(&self, report: &GuestReport) -> Value {
+        let mut item = json!(report);
+        for (field, value) in report.result.as_object().into_iter().flatten() {
+            if self.repeats_results && item.get(field).is_none() {
+                item[field] = value.clone();
+            }
+        }
+        item
+    }
+}
+
 impl Batch {
     /// Resolves names or a filter. If one name is wrong, nothing is done.
     pub(super) async fn select(
@@ -118,10 +210,34 @@ impl Batch {
         Ok(Self { selection, skipped: Vec::new(), args })
     }
 
+    /// Like [`select`](Self::select), for a command that is only for the guests that peerage manages.
+    pub(super) async fn select_vms(
+        selectors: &[String],
+        risk: Risk,
+        args: BatchArgs,
+        client: &Client,
+        console: &mut Console,
+    ) -> Result<Self, ApiError> {
+        let selection =
+            select_preferred(selectors, Preference::Manageable, risk, client, console).await?;
+        let mut batch = Self { selection, skipped: Vec::new(), args };
+        let reason = "it is neither a VM of libvirt nor a container of peerage";
+        batch.skip_in_filter(reason, |guest| !guest.is_manageable());
+        Ok(batch)
+    }
+
+    pub(super) fn guests(&self) -> &[Guest] {
+        &self.selection.guests
+    }
+
     /// Leaves out the guests that match, and reports them as skipped.
     pub(super) fn skip(&mut self, reason: &str, matches: impl Fn(&Guest) -> bool) {
         for guest in self.selection.guests.extract_if(.., |guest| matches(guest)) {
-            self.skipped.push(GuestReport::new(&guest, Status::Skipped, reason.to_owned()));
+            self.skipped.push(GuestReport::new(
+                guest.full_name(),
+                Status::Skipped,
+                reason.to_owned(),
+            ));
         }
     }
 
@@ -133,12 +249,16 @@ impl Batch {
     }
 
     /// Prints the guests that the command would act on.
-    pub(super) fn print_selection(&self, console: &mut Console) -> CliResult {
+    pub(super) async fn print_selection(
+        &self,
+        client: &Client,
+        console: &mut Console,
+    ) -> CliResult {
         for report in &self.skipped {
             report.print(console)?;
         }
         console.print_info(format_args!("dry run: this selects {}", self.format_count()));
-        self.selection.print(console)
+        self.selection.print(client, console).await
     }
 
     /// On a terminal, shows what a filter has selected and asks whether to `verb` those guests.
@@ -155,7 +275,7 @@ impl Batch {
         format!("{} ({})", self.format_count(), join_some(&names, ", "))
     }
 
-    fn format_count(&self) -> String {
+    pub(super) fn format_count(&self) -> String {
         format_count(self.selection.guests.len() as u64, "guest")
     }
 
@@ -187,29 +307,21 @@ impl Batch {
         let mut outcomes = stream::iter(guests)
             .map(async |guest| follow(guest, submit(guest, client).await, detach, client).await)
             .buffer_unordered(concurrency);
-        let mut reports = Vec::new();
+        let mut reports = Reports::default();
         loop {
             let activity = format!(
                 "{} of {} done (Ctrl-C starts no more, and does not cancel those that run)",
-                reports.len(),
+                reports.items.len(),
                 guests.len()
             );
             let Some(report) = console.with_progress(&activity, outcomes.next()).await else {
                 break;
             };
-            // A closed stdout must not leave the remaining guests out.
-            match report.print(console) {
-                Ok(()) | Err(CliError::PipeClosed) => reports.push(report),
-                Err(error) => return Err(error),
-            }
+            reports.add(report, console)?;
         }
 
-        if console.wants_json() {
-            console.print_json(&Vec::from_iter(reports.iter().chain(&self.skipped)))?;
-        } else if reports.is_empty() {
-            console.print_info("nothing to do");
-        }
-        check_reports(&reports)?;
+        reports.items.extend(self.skipped);
+        reports.finish(console)?;
         self.selection.check_complete()
     }
 }
@@ -221,37 +333,45 @@ async fn follow(
     detach: bool,
     client: &Client,
 ) -> GuestReport {
+    let name = guest.full_name();
     let task = match submission {
         Ok(Submission::Task(task)) => task,
-        Ok(Submission::Checked(message)) => return GuestReport::new(guest, Status::Ok, message),
-        Err(error) => return GuestReport::from_error(guest, Status::Failed, error),
+        Ok(Submission::Checked(message)) => return GuestReport::new(name, Status::Ok, message),
+        Ok(Submission::Ended(report)) => return *report,
+        Err(error) => return GuestReport::failure(name, error),
     };
     if detach {
         let message = "its task has started; `peerage task follow` waits for its end".to_owned();
-        let report = GuestReport::new(guest, Status::Running, message);
+        let report = GuestReport::new(name, Status::Running, message);
         return GuestReport { task: Some(task), ..report };
     }
 
-    let report = match wait_for_end(&task, client).await {
-        Ok((Ok(result), summary)) => {
-            GuestReport { result, ..GuestReport::new(guest, Status::Ok, summary) }
+    let report = match wait_for_end::<Value>(&task, client).await {
+        Ok((Ok(result), output)) => {
+            let mut summary = output.lines().next_back().unwrap_or_default().to_owned();
+            if result["pending"].as_array().is_some_and(|items| !items.is_empty()) {
+                summary += "; some changes are pending until it is stopped and started";
+            }
+            GuestReport::success(name, summary, &result).with_warnings(&warnings_in(&output))
         }
-        Ok((Err(job_error), _summary)) => GuestReport::from_error(guest, Status::Failed, job_error),
+        Ok((Err(job_error), output)) => {
+            GuestReport::failure(name, job_error).with_warnings(&warnings_in(&output))
+        }
         Err(error) => {
             let hint = format!("the result is unknown; see `peerage task follow {task}`");
-            GuestReport::from_error(guest, Status::Unknown, error.hint(hint))
+            GuestReport { status: Status::Unknown, ..GuestReport::failure(name, error.hint(hint)) }
         }
     };
     GuestReport { task: Some(task), ..report }
 }
 
-fn check_reports(reports: &[GuestReport]) -> Result<(), ApiError> {
+fn check_reports(reports: &[GuestReport], attempts: usize) -> Result<(), ApiError> {
     let failures = reports.iter().filter(|report| report.error.is_some());
     let names: Vec<String> = failures.map(|report| report.guest.clone()).collect();
     if names.is_empty() {
         return Ok(());
     }
-    let total = format_count(reports.len() as u64, "guest");
+    let total = format_count(attempts as u64, "guest");
     let message = format!(
         "this has not succeeded for {} of {total}: {}",
         names.len(),

@@ -7,7 +7,7 @@ use peerage_api::guests::{Guest, State};
 
 use super::accepted_job::DetachArgs;
 use super::batch::{Batch, BatchArgs, JobCost, Submission};
-use super::selector::{only_name, select_guest};
+use super::selector::{GUESTS_HELP, only_name, select_guest};
 use super::unique_name::Risk;
 use crate::completion::guest_completer;
 use crate::{CliResult, Client, Console};
@@ -40,8 +40,7 @@ peerage_api::engine_actions!(commands);
 
 #[derive(Debug, Args)]
 pub struct EngineActionArgs {
-    /// VMs as [NODE/][ENGINE:]NAME, or a filter that selects them, such as tag:test
-    #[arg(required = true, add = guest_completer())]
+    #[arg(help = GUESTS_HELP, required = true, add = guest_completer())]
     guests: Vec<String>,
     /// Only show the selected guests
     #[arg(long)]
@@ -76,7 +75,7 @@ async fn run_action<A: EngineAction>(
         guest.age_s.is_none() && (guest.state.is_off() || guest.state == State::Paused)
     });
     if dry_run {
-        return batch.print_selection(console);
+        return batch.print_selection(client, console).await;
     }
     batch.confirm_filter(A::SPEC.name, console)?;
     let submit = async |guest: &Guest, client: &Client| {

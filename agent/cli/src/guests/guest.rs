@@ -8,7 +8,7 @@ use super::engine_actions::EngineActionCommand;
 use super::health::{acknowledge, print_health};
 use super::migrate::{MigrateArgs, MigrationCommand, migrate_guest, run_migration_command};
 use super::power::{PowerArgs, StartArgs, run_power_action};
-use super::selector;
+use super::selector::{self, GUEST_HELP, GUESTS_HELP};
 use super::show::show_guest;
 use super::snapshot::{SnapshotCommand, run_snapshot_command};
 use super::tags::{TagArgs, tag_guests};
@@ -25,8 +25,7 @@ pub enum GuestCommand {
     List(super::list::GuestsArgs),
     /// Show the details of a guest
     Show {
-        /// The guest, as [NODE/][ENGINE:]NAME
-        #[arg(add = guest_completer())]
+        #[arg(help = GUEST_HELP, add = guest_completer())]
         guest: String,
     },
     /// List the libvirt VMs that have a problem, and what to do
@@ -37,14 +36,12 @@ pub enum GuestCommand {
     ///
     /// This ends the warning, and a failed start at boot is no longer retried.
     Ack {
-        /// The VM, as NODE/NAME or NAME
-        #[arg(add = guest_completer())]
-        guest: String,
+        #[arg(help = GUESTS_HELP, required = true, add = guest_completer())]
+        guests: Vec<String>,
     },
     /// Show the log of a guest
     Logs {
-        /// The guest, as NODE/NAME or NAME
-        #[arg(add = guest_completer())]
+        #[arg(help = GUEST_HELP, add = guest_completer())]
         guest: String,
         #[command(flatten)]
         lines: LogArgs,
@@ -101,9 +98,7 @@ pub enum GuestCommand {
     Snapshot(SnapshotCommand),
     /// Add or remove tags of guests
     Tag {
-        /// Guests as [NODE/][ENGINE:]NAME, or a filter that selects them, such as node:pve-1
-        /// name:web-*
-        #[arg(required = true, add = guest_completer())]
+        #[arg(help = GUESTS_HELP, required = true, add = guest_completer())]
         guests: Vec<String>,
         #[command(flatten)]
         tags: TagArgs,
@@ -121,7 +116,7 @@ pub(crate) async fn run_guest_command(
         GuestCommand::List(args) => return super::list::list_guests(args, client, console).await,
         GuestCommand::Show { guest } => return show_guest(&guest, client, console).await,
         GuestCommand::Health => return print_health(client, console).await,
-        GuestCommand::Ack { guest } => return acknowledge(&guest, client, console).await,
+        GuestCommand::Ack { guests } => return acknowledge(&guests, client, console).await,
         GuestCommand::Tag { guests, tags } => {
             return tag_guests(&guests, tags, client, console).await;
         }

@@ -1,8 +1,11 @@
 //! `peerage guest health` and `peerage guest ack`.
 
+use peerage_api::guests::Guest;
 use peerage_api::guests::health::{AcknowledgeVm, GetVmHealth, NodeVmProblem};
 
-use super::selector::select_vm;
+use super::batch::{Batch, BatchArgs, GuestReport, JobCost, Submission};
+use super::selector::{only_name, select_vm, vm_id};
+use super::unique_name::Risk;
 use crate::output::table::Table;
 use crate::output::text::to_single_line;
 use crate::{CliResult, Client, Console};
@@ -31,18 +34,34 @@ pub(super) async fn print_health(client: &Client, console: &mut Console) -> CliR
     console.print_table(&table)
 }
 
-pub(super) async fn acknowledge(guest: &str, client: &Client, console: &mut Console) -> CliResult {
-    let (node, uuid) = select_vm(guest, client).await?;
-    let ended = client.call(&AcknowledgeVm { node, uuid }).await?;
-    if console.wants_json() {
-        return console.print_json(&ended);
+pub(super) async fn acknowledge(
+    guests: &[String],
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    if let Some(name) = only_name(guests) {
+        let (node, uuid) = select_vm(name, client).await?;
+        let ended = client.call(&AcknowledgeVm { node, uuid }).await?;
+        return console.print_result(&ended, describe_ended(name, &ended.problems));
     }
-    if ended.problems.is_empty() {
-        console.print_info(format_args!("{guest} has no problem that can be acknowledged"));
+
+    let batch =
+        Batch::select_vms(guests, Risk::Destructive, BatchArgs::default(), client, console).await?;
+    let submit = async |guest: &Guest, client: &Client| {
+        let name = guest.full_name();
+        let request = AcknowledgeVm { node: guest.node_id.clone(), uuid: vm_id(guest, &name)? };
+        let ended = client.call(&request).await?;
+        let message = describe_ended(&guest.name, &ended.problems);
+        Ok(Submission::Ended(Box::new(GuestReport::success(name, message, &ended))))
+    };
+    let detach = false;
+    batch.run(JobCost::Light, detach, submit, client, console).await
+}
+
+fn describe_ended(guest: &str, problems: &[NodeVmProblem]) -> String {
+    if problems.is_empty() {
+        return format!("{guest} has no problem that can be acknowledged");
     }
-    for entry in &ended.problems {
-        console
-            .print_info(format_args!("acknowledged: {}", to_single_line(&entry.problem.message)));
-    }
-    Ok(())
+    let messages = Vec::from_iter(problems.iter().map(|entry| entry.problem.message.as_str()));
+    format!("acknowledged: {}", to_single_line(&messages.join("; ")))
 }

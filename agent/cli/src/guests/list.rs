@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use clap::Args;
-use peerage_api::guests::{Branch, GetTree, Guest, WatchGuests, WhoHas};
+use peerage_api::guests::{GetTree, Guest, WatchGuests, WhoHas};
 use peerage_api::{ApiError, ErrorCode};
 use tokio::time::timeout;
 
 use super::pool_names::PoolNames;
 use super::rows::{guests_table, print_inventory_problems};
+use super::selector::list_filter;
 use crate::completion::{node_completer, pool_completer};
 use crate::follow::{retry_while_unavailable, send_or_retry};
 use crate::output::table::Table;
@@ -62,7 +63,8 @@ pub(crate) async fn list_guests(
     let options =
         [("node", args.on), ("engine", args.engine), ("state", args.state), ("pool", args.pool)];
     let terms = options.into_iter().filter_map(|(key, value)| Some(format!("{key}:{}", value?)));
-    let target = args.target.into_iter().chain(terms).collect::<Vec<_>>().join(" ");
+    let filter = list_filter(&args.target, client).await;
+    let target = [filter].into_iter().chain(terms).collect::<Vec<_>>().join(" ");
 
     let request = GetTree { target: target.clone(), bare: false };
     let fetch = async || tokio::try_join!(client.call(&request), PoolNames::fetch(client));
@@ -85,12 +87,13 @@ pub(crate) async fn list_guests(
                 if args.watch {
                     console.clear_screen()?;
                 }
-                print_list(&guests, &pools, &tree, console)?;
+                print_list(&guests, &pools, console)?;
             } else if args.watch {
                 console.print_json_line(&pools.attach(&guests))?;
             } else {
                 console.print_json(&pools.attach(&guests))?;
             }
+            print_inventory_problems(&tree, console);
         }
         let Some(stream) = &mut changes else { return Ok(()) };
         last_printed = Some(guests);
@@ -114,12 +117,7 @@ pub(crate) async fn list_guests(
 }
 
 /// Prints the table of guests, with a column for their pools if one of them has a pool.
-fn print_list(
-    guests: &[Guest],
-    pools: &PoolNames,
-    tree: &[Branch],
-    console: &mut Console,
-) -> CliResult {
+fn print_list(guests: &[Guest], pools: &PoolNames, console: &mut Console) -> CliResult {
     if guests.is_empty() {
         console.print_info("no guests");
     } else {
@@ -130,7 +128,6 @@ fn print_list(
         }
         console.print_table(&table)?;
     }
-    print_inventory_problems(tree, console);
     Ok(())
 }
 

@@ -7,16 +7,15 @@ use peerage_api::access::pools::{
 };
 use peerage_api::guests::GuestName;
 use peerage_api::{ApiError, ErrorCode};
-use serde::Serialize;
 
-use super::selector::{ambiguous_name_error, is_name, select_guests};
+use super::batch::{GuestReport, Reports};
+use super::selector::{GUESTS_HELP, ambiguous_name_error, is_name, select_guests, to_name_or_uuid};
 use super::unique_name::{Risk, is_bare_name};
 use crate::access::group::{nothing_to_change_error, print_removal_result};
 use crate::completion::{guest_completer, pool_completer};
 use crate::output::confirm::Confirmation;
 use crate::output::details::print_details;
 use crate::output::table::Table;
-use crate::vm_warnings::VmWarnings;
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Subcommand)]
@@ -55,8 +54,7 @@ pub enum PoolCommand {
         /// The pool's name or id
         #[arg(add = pool_completer())]
         pool: String,
-        /// The guests, as [NODE/]NAME, or a filter such as tag:test
-        #[arg(required = true, value_name = "GUEST", add = guest_completer())]
+        #[arg(help = GUESTS_HELP, required = true, value_name = "GUEST", add = guest_completer())]
         guests: Vec<String>,
         /// Also take guests that are in another pool
         #[arg(long = "move", alias = "allow-move")]
@@ -67,8 +65,7 @@ pub enum PoolCommand {
         /// The pool's name or id
         #[arg(add = pool_completer())]
         pool: String,
-        /// The guests, as [NODE/]NAME, or a filter such as tag:test
-        #[arg(required = true, value_name = "GUEST", add = guest_completer())]
+        #[arg(help = GUESTS_HELP, required = true, value_name = "GUEST", add = guest_completer())]
         guests: Vec<String>,
     },
     /// Remove a pool and its grants permanently; its guests are kept
@@ -122,6 +119,9 @@ fn print_pool_result(pool: &Pool, outcome: &str, console: &mut Console) -> CliRe
 
 async fn list_pools(client: &Client, console: &mut Console) -> CliResult {
     let pools = client.call(&ListPools {}).await?;
+    for pool in &pools {
+        warn_of_conflicts(pool, console);
+    }
     if console.wants_json() {
         return console.print_json(&pools);
     }
@@ -133,7 +133,6 @@ async fn list_pools(client: &Client, console: &mut Console) -> CliResult {
     for pool in &pools {
         let count = pool.guests.len().to_string();
         table.add_row([&pool.name, &count, pool.comment.as_deref().unwrap_or_default()]);
-        warn_of_conflicts(pool, console);
     }
     console.print_table(&table)
 }
@@ -145,6 +144,7 @@ fn show_pool(pool: &Pool, console: &mut Console) -> CliResult {
         ("Comment", pool.comment.as_deref().unwrap_or_default()),
     ];
     print_details(pool, &rows, console)?;
+    warn_of_conflicts(pool, console);
     if console.wants_json() {
         return Ok(());
     }
@@ -159,7 +159,6 @@ fn show_pool(pool: &Pool, console: &mut Console) -> CliResult {
         let state = if guest.name.is_some() { guest.state.as_str() } else { "not listed" };
         table.add_row([&guest.node, guest.label(), guest.engine.as_str(), state]);
     }
-    warn_of_conflicts(pool, console);
     console.print_line("")?;
     console.print_table(&table)
 }
@@ -185,7 +184,7 @@ async fn add_guests(
     let pool = client.call(&GetPool { pool }).await?;
     let selection = select_guests(selectors, Risk::Destructive, client, console).await?;
 
-    let mut moves = Moves::default();
+    let mut reports = Reports::of(selectors);
     for guest in &selection.guests {
         let request = AddPoolGuest {
             pool: pool.name.clone(),
@@ -194,10 +193,9 @@ async fn add_guests(
             key: guest.key.clone(),
             allow_move,
         };
-        let result = client.call(&request).await;
-        moves.record(format!("{}/{}", guest.node, guest.name), result, console);
+        reports.add(report_move(guest.full_name(), client.call(&request).await), console)?;
     }
-    moves.finish(console)?;
+    reports.finish(console)?;
     selection.check_complete()
 }
 
@@ -210,7 +208,7 @@ async fn remove_guests(
     let pool = client.call(&GetPool { pool }).await?;
     let members = select_members(&pool, selectors, client, console).await?;
 
-    let mut moves = Moves::default();
+    let mut reports = Reports::of(selectors);
     for guest in members {
         let request = RemovePoolGuest {
             pool: pool.name.clone(),
@@ -218,10 +216,10 @@ async fn remove_guests(
             engine: guest.engine,
             key: guest.key.clone(),
         };
-        let result = client.call(&request).await;
-        moves.record(format!("{}/{}", guest.node, guest.label()), result, console);
+        let name = format!("{}/{}:{}", guest.node, guest.engine, guest.label());
+        reports.add(report_move(name, client.call(&request).await), console)?;
     }
-    moves.finish(console)
+    reports.finish(console)
 }
 
 /// Resolves names among the members of a pool, so that they also find a guest that no node lists.
@@ -245,7 +243,12 @@ async fn select_members<'p>(
 
     let mut members = Vec::new();
     for text in selectors {
-        let member = find_member(pool, text)?;
+        let member = match find_member(pool, text) {
+            Err(error) if error.code == ErrorCode::NotFound => {
+                find_member(pool, &to_name_or_uuid(text, client).await?)?
+            }
+            found => found?,
+        };
         if !members.contains(&member) {
             members.push(member);
         }
@@ -284,50 +287,15 @@ fn find_member<'p>(pool: &'p Pool, text: &str) -> Result<&'p PoolGuest, ApiError
     }
 }
 
-/// The outcomes of moving several guests. One that is refused does not keep the others from moving.
-#[derive(Default)]
-struct Moves {
-    done: Vec<MovedGuest>,
-    errors: Vec<ApiError>,
-    warnings: VmWarnings,
-}
-
-#[derive(Serialize)]
-struct MovedGuest {
-    guest: String,
-    #[serde(flatten)]
-    outcome: PoolMove,
-}
-
-impl Moves {
-    fn record(&mut self, guest: String, result: Result<PoolMove, ApiError>, console: &mut Console) {
-        let outcome = match result {
-            Ok(outcome) => outcome,
-            Err(mut error) => {
-                error.message = format!("{guest}: {}", error.message);
-                self.errors.push(error);
-                return;
-            }
-        };
-        if !console.wants_json() {
-            console.print_info(match &outcome.pool {
-                Some(pool) if outcome.changed => format!("{guest} is now in the pool {pool}"),
-                Some(pool) => format!("{guest} is already in the pool {pool}"),
-                None => format!("{guest} is now in no pool"),
-            });
-        }
-        self.warnings.print(&outcome.warnings, console);
-        self.done.push(MovedGuest { guest, outcome });
-    }
-
-    /// Fails with the last error, after printing the others.
-    fn finish(mut self, console: &mut Console) -> CliResult {
-        let Some(last) = self.errors.pop() else {
-            return if console.wants_json() { console.print_json(&self.done) } else { Ok(()) };
-        };
-        for error in &self.errors {
-            console.warn(&error.message);
-        }
-        Err(last.into())
-    }
+fn report_move(guest: String, result: Result<PoolMove, ApiError>) -> GuestReport {
+    let outcome = match result {
+        Ok(outcome) => outcome,
+        Err(error) => return GuestReport::failure(guest, error),
+    };
+    let message = match &outcome.pool {
+        Some(pool) if outcome.changed => format!("it is now in the pool {pool}"),
+        Some(pool) => format!("it is already in the pool {pool}"),
+        None => "it is now in no pool".to_owned(),
+    };
+    GuestReport::success(guest, message, &outcome).with_warnings(&outcome.warnings)
 }

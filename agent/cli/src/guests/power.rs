@@ -1,7 +1,7 @@
 //! The power actions of `peerage guest`: `start`, `stop`, `restart`, `kill`, `pause` and `resume`.
 //!
 //! Each action runs as a task on its guest's node. Unlike a [`Batch`](super::batch::Batch), the
-//! command can then wait until the guests accept SSH, and has its own format for `--json`.
+//! command can then wait until the guests accept SSH.
 
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
@@ -9,23 +9,21 @@ use peerage_api::guests::{
     Action, Guest, PowerGuest, PowerRequirement, PowerTask, Powered, StartPowerTask,
 };
 use peerage_api::{ApiError, ErrorCode, Span};
-use serde::Serialize;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::batch::fetch_concurrency;
-use super::selector::select_guests;
+use super::batch::{GuestReport, Reports, Status, fetch_concurrency};
+use super::selector::{GUESTS_HELP, select_guests};
 use super::unique_name::Risk;
 use super::vms::ready::{AwaitedVm, ReadyArgs, WaitReport};
 use crate::completion::guest_completer;
 use crate::jobs::wait_for_outcome;
-use crate::output::text::{format_count, to_single_line};
+use crate::output::text::format_count;
 use crate::{CliError, CliResult, Client, Console};
 
 #[derive(Debug, Args)]
 pub struct PowerArgs {
-    /// Guests as [NODE/][ENGINE:]NAME, or a filter that selects them, such as tag:prod state:running
-    #[arg(required = true, add = guest_completer())]
+    #[arg(help = GUESTS_HELP, required = true, add = guest_completer())]
     guests: Vec<String>,
     /// The timeout per guest, up to 1h [default: 60s; for Docker and Podman the container's stop
     /// timeout]
@@ -71,20 +69,15 @@ pub(super) async fn run_power_action(
     let count = format_count(selection.guests.len() as u64, "guest");
     if args.dry_run {
         console.print_info(format_args!("this would {action} {}", count));
-        return selection.print(console);
+        return selection.print(client, console).await;
     }
     if !args.yes {
         selection.confirm_filter(&format!("{action} {}?", count), console)?;
     }
 
     let command = PowerCommand { action, args, ready, client };
-    match &selection.guests[..] {
-        [guest] if !selection.is_filter => command.run_for_one(guest, console).await,
-        guests => {
-            command.run_for_each(guests, console).await?;
-            selection.check_complete()
-        }
-    }
+    command.run_for_each(&selection.guests, console).await?;
+    selection.check_complete()
 }
 
 fn may_need_action(guest: &Guest, action: Action) -> bool {
@@ -101,79 +94,45 @@ struct PowerCommand<'a> {
 }
 
 impl PowerCommand<'_> {
-    async fn run_for_one(&self, guest: &Guest, console: &mut Console) -> CliResult {
-        let power = console.with_progress(&self.activity(), self.run_task(guest)).await?;
-        power.print(console)?;
-        let wait = self.wait_until_ready(guest, Instant::now(), console).await?;
-        let report = SingleReport { power, wait };
-        if console.wants_json() {
-            console.print_json(&report)?;
-        }
-        report.wait.into_result()
-    }
-
     /// Acts on a few guests at a time. A failure does not stop the others.
     async fn run_for_each(&self, guests: &[Guest], console: &mut Console) -> CliResult {
-        let action = self.action;
-        let activity = self.activity();
+        let activity = format!("waiting for the {} (Ctrl-C does not cancel it)", self.action);
+        let concurrency = if guests.len() > 1 { fetch_concurrency(self.client).await } else { 1 };
         let mut outcomes = stream::iter(guests)
             .map(async |guest| (guest, self.run_task(guest).await))
-            .buffer_unordered(fetch_concurrency(self.client).await);
-        let mut results = Vec::new();
+            .buffer_unordered(concurrency);
+        let mut reports = Reports::of(&self.args.guests);
         let mut succeeded = Vec::new();
         while let Some((guest, outcome)) = console.with_progress(&activity, outcomes.next()).await {
-            match outcome {
-                Ok(report) => {
-                    report.print(console)?;
-                    succeeded.push((results.len(), guest));
-                    results.push(json!(report));
-                }
-                Err(error) => {
-                    let name = guest.full_name();
-                    print_failure(&name, &error, console);
-                    results.push(json!({"guest": name, "action": action, "error": error}));
-                }
+            let report =
+                outcome.unwrap_or_else(|error| GuestReport::failure(guest.full_name(), error));
+            if report.status == Status::Ok {
+                succeeded.push((reports.items.len(), guest));
             }
+            reports.add(report, console)?;
         }
-        let mut failed = results.len() - succeeded.len();
 
         // The guests boot at the same time, so their timeouts all count from now.
         let started = Instant::now();
         for (position, guest) in succeeded {
             let wait = self.wait_until_ready(guest, started, console).await?;
+            let report = &mut reports.items[position];
             if let Some(login) = wait.ssh {
-                results[position]["ssh"] = json!(login);
+                report.result["ssh"] = json!(login);
             }
             if let Some(error) = wait.error {
-                console.print_info(format_args!(
-                    "{}: FAILED: {}",
-                    guest.full_name(),
-                    error.message
-                ));
-                results[position]["error"] = json!(error);
-                failed += 1;
+                report.result["error"] = json!(error);
+                report.fail(error);
+                if !reports.is_single {
+                    report.print(console)?;
+                }
             }
         }
-
-        if console.wants_json() {
-            console.print_json(&results)?;
-        } else if guests.is_empty() {
-            console.print_info("nothing to do");
-        }
-        if failed > 0 {
-            let message = format!("the {action} failed for {failed} of {} guests", guests.len());
-            return Err(ApiError::new(ErrorCode::Failed, message).into());
-        }
-        Ok(())
-    }
-
-    fn activity(&self) -> String {
-        let action = self.action;
-        format!("waiting for the {action} (Ctrl-C does not cancel it)")
+        reports.finish(console)
     }
 
     /// Starts the task for one guest, and waits for its end unless `--detach` is given.
-    async fn run_task(&self, guest: &Guest) -> Result<PowerReport, ApiError> {
+    async fn run_task(&self, guest: &Guest) -> Result<GuestReport, ApiError> {
         let Self { action, ref args, client, .. } = *self;
         let request = PowerGuest {
             node: guest.node_id.clone(),
@@ -185,22 +144,34 @@ impl PowerCommand<'_> {
         };
         let PowerTask { task, operation } =
             client.call(&StartPowerTask::from(request.clone())).await?;
+        let name = guest.full_name();
         if args.detach {
-            return Ok(PowerReport::Detached { guest: guest.full_name(), action, task, operation });
+            let result =
+                json!({"guest": name, "action": action, "task": task, "operation": operation});
+            let message =
+                format!("the {action} was requested; `peerage task follow` waits for its end");
+            return Ok(GuestReport::success(name, message, &result).of_task(task, Status::Running));
         }
 
-        let outcome = match wait_for_outcome(&task, client).await {
+        let outcome: Result<Powered, ApiError> = match wait_for_outcome(&task, client).await {
             Ok(outcome) => outcome,
             // A rule can hide the task. A request with the same operation ID only waits for it.
             Err(error) if matches!(error.code, ErrorCode::Forbidden | ErrorCode::NotFound) => {
                 client.call(&PowerGuest { operation: Some(operation), ..request }).await
             }
-            Err(error) => Err(error.hint(format!(
-                "the result is unknown; see `peerage task follow {task}`, or repeat the \
-                 request with `--operation {operation}` to make sure that it runs at most once"
-            ))),
+            Err(error) => {
+                let error = error.hint(format!(
+                    "the result is unknown; see `peerage task follow {task}`, or repeat the \
+                     request with `--operation {operation}` to make sure that it runs at most once"
+                ));
+                return Ok(GuestReport::failure(name, error).of_task(task, Status::Unknown));
+            }
         };
-        outcome.map(PowerReport::Ended)
+        Ok(match outcome {
+            Ok(powered) => GuestReport::success(name, powered.message.clone(), &powered)
+                .of_task(task, Status::Ok),
+            Err(error) => GuestReport::failure(name, error).of_task(task, Status::Failed),
+        })
     }
 
     /// Waits for a guest as `--wait-ready` asks, and prints the command that enters it.
@@ -223,47 +194,5 @@ impl PowerCommand<'_> {
             ));
         }
         Ok(WaitReport::default())
-    }
-}
-
-fn print_failure(name: &str, error: &ApiError, console: &mut Console) {
-    let hint = error.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
-    let message = error.message.trim_start_matches(&format!("{name}: "));
-    console.print_info(format_args!("{name}: FAILED: {}{hint}", message));
-}
-
-/// The output of `--json` for a single guest.
-#[derive(Serialize)]
-struct SingleReport {
-    #[serde(flatten)]
-    power: PowerReport,
-    #[serde(flatten)]
-    wait: WaitReport,
-}
-
-/// How far an action is when the command stops waiting for it.
-#[derive(Serialize)]
-#[serde(untagged)]
-enum PowerReport {
-    Ended(Powered),
-    Detached { guest: String, action: Action, task: String, operation: String },
-}
-
-impl PowerReport {
-    /// Prints the outcome to stderr, and the ID of a detached task to stdout.
-    fn print(&self, console: &mut Console) -> CliResult {
-        match self {
-            Self::Ended(Powered { guest, message, .. }) => {
-                console.print_info(format_args!("{guest}: {message}"));
-                Ok(())
-            }
-            Self::Detached { .. } if console.wants_json() => Ok(()),
-            Self::Detached { guest, action, task, .. } => {
-                console.print_info(format_args!(
-                    "{guest}: the {action} was requested; `peerage task follow` waits for its end"
-                ));
-                console.print_line(&to_single_line(task))
-            }
-        }
     }
 }

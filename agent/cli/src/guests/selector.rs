@@ -1,18 +1,30 @@
 //! Selects the guests that a command acts on, by name or by a filter such as `tag:prod`.
+//!
+//! Every command goes through this module, so that all take the same names and filters. A command
+//! for one guest takes a filter that matches exactly one.
 
 use std::fmt::Display;
 
 use peerage_api::guests::vms::VmId;
-use peerage_api::guests::{Engine, GetTree, Guest, GuestName, ListGuests};
+use peerage_api::guests::{Branch, Engine, GetTree, Guest, GuestName, ListGuests};
 use peerage_api::target::Target;
 use peerage_api::{ApiError, ErrorCode};
 
+use super::pool_names::PoolNames;
 use super::rows::{guests_table, print_inventory_problems};
-use super::unique_name::{Preference, Risk, find_unique, is_bare_name};
+use super::unique_name::{Preference, Risk, find_unique, is_bare_name, join_some};
 use crate::output::table::Table;
 use crate::{CliResult, Client, Console};
 
-/// Resolves a name of the form `[NODE/][ENGINE:]NAME` to one guest, for a command that changes it.
+/// The help of an argument that is one guest.
+pub(super) const GUEST_HELP: &str =
+    "The guest: [NODE/][ENGINE:]NAME, its VMID or ID, or a filter that matches only it";
+
+/// The help of an argument that is any number of guests.
+pub(super) const GUESTS_HELP: &str =
+    "The guests: each as [NODE/][ENGINE:]NAME, VMID or ID, or a filter such as tag:prod name:web-*";
+
+/// Resolves a name or a filter to one guest, for a command that changes it.
 ///
 /// # Errors
 /// If no guest or several guests match. The error lists the matches.
@@ -26,21 +38,59 @@ pub(super) async fn select_guest_at_risk(
     risk: Risk,
     client: &Client,
 ) -> Result<Guest, ApiError> {
+    find_guest(text, Preference::None, risk, client).await
+}
+
+async fn find_guest(
+    text: &str,
+    preferred: Preference,
+    risk: Risk,
+    client: &Client,
+) -> Result<Guest, ApiError> {
     if is_bare_name(text) {
-        return find_unique(text, Preference::None, risk, client).await;
+        return match find_unique(text, preferred, risk, client).await {
+            Err(error) if error.code == ErrorCode::NotFound && resembles_filter(text) => {
+                Err(not_a_filter(text))
+            }
+            found => found,
+        };
+    }
+    if !has_node(text) {
+        let selection = GuestSelection::of_tree(text, fetch_matches(text, client).await?)?;
+        return selection.only_guest(text, preferred, risk);
     }
     let name: GuestName = text.parse()?;
     let guests = client.call(&ListGuests { target: format!("node:{}", name.node) }).await?;
-    only_match(text, &name, &name.find_matches(&guests))
+    let mut matches = name.find_matches(&guests);
+    preferred.narrow(&mut matches);
+    only_match(text, &name, &matches)
 }
 
 /// Returns the name of a VM in a form that starts with its node.
 pub(super) async fn with_node(text: &str, risk: Risk, client: &Client) -> Result<String, ApiError> {
-    if !is_bare_name(text) {
+    if has_node(text) {
         return Ok(text.to_owned());
     }
-    let guest = find_unique(text, Preference::Manageable, risk, client).await?;
-    Ok(format!("{}/{text}", guest.node))
+    let guest = find_guest(text, Preference::Manageable, risk, client).await?;
+    Ok(format!("{}/{}", guest.node, if is_name(text) { text } else { &guest.key }))
+}
+
+/// Resolves a filter, a VMID, an ID prefix or `ENGINE:NAME` to a UUID, for a command that looks names
+/// and UUIDs up by itself, such as among backups. Any other text is returned as it is.
+pub(super) async fn to_name_or_uuid(text: &str, client: &Client) -> Result<String, ApiError> {
+    let full_name = if has_node(text) { text.to_owned() } else { format!("*/{text}") };
+    let name: GuestName = full_name.parse()?;
+    let is_short_id = name.may_be_id() && name.name.parse::<VmId>().is_err();
+    if is_name(text) && name.engine.is_none() && !is_short_id {
+        return Ok(text.to_owned());
+    }
+    match find_guest(text, Preference::Manageable, Risk::Harmless, client).await {
+        Ok(guest) if has_node(text) => Ok(format!("{}/{}", guest.node, guest.key)),
+        Ok(guest) if guest.name != text => Ok(guest.key),
+        Err(error) if !is_name(text) => Err(error),
+        // It may name a guest that is gone.
+        _ => Ok(text.to_owned()),
+    }
 }
 
 /// Resolves a name to the node and the UUID of a libvirt VM, or of a container of peerage.
@@ -55,17 +105,14 @@ pub(super) async fn select_vm_at_risk(
     risk: Risk,
     client: &Client,
 ) -> Result<(String, VmId), ApiError> {
-    let text = &with_node(text, risk, client).await?;
-    let name: GuestName = text.parse()?;
-    if let Ok(uuid) = name.name.to_ascii_lowercase().parse::<VmId>()
+    if has_node(text)
+        && let Ok(name) = text.parse::<GuestName>()
+        && let Ok(uuid) = name.name.to_ascii_lowercase().parse::<VmId>()
         && name.engine.is_none_or(|engine| engine == uuid.engine())
     {
         return Ok((name.node, uuid));
     }
-    let guests = client.call(&ListGuests { target: format!("node:{}", name.node) }).await?;
-    let (vms, others): (Vec<_>, Vec<_>) =
-        name.find_matches(&guests).into_iter().partition(|guest| guest.is_manageable());
-    let guest = only_match(text, &name, if vms.is_empty() { &others } else { &vms })?;
+    let guest = find_guest(text, Preference::Manageable, risk, client).await?;
     let uuid = vm_id(&guest, text)?;
     Ok((guest.node_id, uuid))
 }
@@ -138,10 +185,44 @@ pub(super) struct GuestSelection {
 }
 
 impl GuestSelection {
-    /// Prints the guests, as the result of a dry run.
-    pub(super) fn print(&self, console: &mut Console) -> CliResult {
+    fn of_tree(filter: &str, tree: Vec<Branch>) -> Result<Self, ApiError> {
+        let unlisted = tree.iter().filter(|branch| !branch.known);
+        let unlisted_nodes = unlisted.map(|branch| branch.name.clone()).collect();
+        let guests: Vec<Guest> = tree.into_iter().flat_map(|branch| branch.guests).collect();
+        if guests.is_empty() {
+            return Err(ApiError::new(ErrorCode::NotFound, format!("no guest matches {filter}")));
+        }
+        Ok(Self { guests, is_filter: true, unlisted_nodes })
+    }
+
+    fn only_guest(
+        &self,
+        filter: &str,
+        preferred: Preference,
+        risk: Risk,
+    ) -> Result<Guest, ApiError> {
+        let mut matches = Vec::from_iter(&self.guests);
+        preferred.narrow(&mut matches);
+        let [guest] = matches[..] else {
+            let names = Vec::from_iter(matches.iter().map(|guest| guest.full_name()));
+            let count = names.len();
+            let message = format!("{filter} matches {count} guests, and this command takes one");
+            return Err(usage_error(message).hint(format!("use {}", join_some(&names, " or "))));
+        };
+        if risk == Risk::Destructive && !self.unlisted_nodes.is_empty() {
+            let nodes = join_some(&self.unlisted_nodes, ", ");
+            let message =
+                format!("{filter} may match more guests, because there is no answer from {nodes}");
+            let hint = format!("use {}", guest.full_name());
+            return Err(ApiError::new(ErrorCode::Refused, message).hint(hint));
+        }
+        Ok(guest.clone())
+    }
+
+    /// Prints the guests, as the result of a dry run. `--json` has the shape of `guest list`.
+    pub(super) async fn print(&self, client: &Client, console: &mut Console) -> CliResult {
         if console.wants_json() {
-            return console.print_json(&self.guests);
+            return console.print_json(&PoolNames::fetch(client).await?.attach(&self.guests));
         }
         console.print_table(&guests_table(&self.guests))
     }
@@ -189,15 +270,21 @@ pub(super) async fn select_guests(
     client: &Client,
     console: &mut Console,
 ) -> Result<GuestSelection, ApiError> {
+    select_preferred(selectors, Preference::None, risk, client, console).await
+}
+
+/// Like [`select_guests`], with a preference among the guests of one name.
+pub(super) async fn select_preferred(
+    selectors: &[String],
+    preferred: Preference,
+    risk: Risk,
+    client: &Client,
+    console: &mut Console,
+) -> Result<GuestSelection, ApiError> {
     if selectors.iter().all(|word| is_name(word)) {
         let mut guests: Vec<Guest> = Vec::new();
         for word in selectors {
-            let guest = match select_guest_at_risk(word, risk, client).await {
-                Err(error) if error.code == ErrorCode::NotFound && resembles_filter(word) => {
-                    return Err(not_a_filter(word));
-                }
-                found => found?,
-            };
+            let guest = find_guest(word, preferred, risk, client).await?;
             if !guests.iter().any(|other| other.resource() == guest.resource()) {
                 guests.push(guest);
             }
@@ -205,19 +292,28 @@ pub(super) async fn select_guests(
         return Ok(GuestSelection { guests, is_filter: false, unlisted_nodes: Vec::new() });
     }
 
-    let target = selectors.join(" ");
-    if selectors.iter().any(|word| has_node(word)) || !Target::of_guests(&target)?.is_explicit() {
-        return Err(not_a_filter(&target));
-    }
-    let tree = client.call(&GetTree { target: target.clone(), bare: false }).await?;
+    let filter = selectors.join(" ");
+    let tree = fetch_matches(&filter, client).await?;
     print_inventory_problems(&tree, console);
-    let unlisted = tree.iter().filter(|branch| !branch.known);
-    let unlisted_nodes = unlisted.map(|branch| branch.name.clone()).collect();
-    let guests: Vec<Guest> = tree.into_iter().flat_map(|branch| branch.guests).collect();
-    if guests.is_empty() {
-        return Err(ApiError::new(ErrorCode::NotFound, format!("no guest matches {target}")));
+    GuestSelection::of_tree(&filter, tree)
+}
+
+async fn fetch_matches(filter: &str, client: &Client) -> Result<Vec<Branch>, ApiError> {
+    if filter.split_whitespace().any(has_node) || !Target::of_guests(filter)?.is_explicit() {
+        return Err(not_a_filter(filter));
     }
-    Ok(GuestSelection { guests, is_filter: true, unlisted_nodes })
+    client.call(&GetTree { target: filter.to_owned(), bare: false }).await
+}
+
+/// Returns the filter of a list. A word that is no part of a name, but names a guest, selects that one.
+pub(super) async fn list_filter(words: &[String], client: &Client) -> String {
+    if let Some(name) = only_name(words)
+        && (name.contains(['/', ':']) || name.parse::<VmId>().is_ok())
+        && let Ok(guest) = select_guest_at_risk(name, Risk::Harmless, client).await
+    {
+        return format!("node:{} engine:{} id:{}", guest.node_id, guest.engine, guest.id);
+    }
+    words.join(" ")
 }
 
 /// Returns whether a word that names no guest was probably meant as a filter.

@@ -11,7 +11,7 @@ use peerage_api::{ApiError, JsonResponse, Operation};
 
 use super::accepted_job::DetachArgs;
 use super::batch::{Batch, BatchArgs, JobCost, Submission};
-use super::selector::{only_name, select_guest, select_guest_at_risk, usage_error};
+use super::selector::{GUEST_HELP, only_name, select_guest, select_guest_at_risk, usage_error};
 use super::unique_name::Risk;
 use crate::completion::guest_completer;
 use crate::output::table::Table;
@@ -32,8 +32,7 @@ pub enum SnapshotCommand {
     },
     /// Show the tree of a guest's snapshots
     List {
-        /// The guest, as [NODE/]NAME
-        #[arg(add = guest_completer())]
+        #[arg(help = GUEST_HELP, add = guest_completer())]
         guest: String,
     },
     /// Discard a guest's current state, and return to a snapshot
@@ -113,7 +112,7 @@ impl SelectionArgs {
         });
         batch.skip_in_filter("it is a template", |guest| guest.engine_state == TEMPLATE_STATUS);
         if self.dry_run {
-            return batch.print_selection(console);
+            return batch.print_selection(client, console).await;
         }
         match loss(&batch.describe()) {
             Some(loss) => confirmation.require(&loss, console)?,

@@ -6,9 +6,10 @@ use peerage_api::guests::{Guest, TagGuest, TagNode};
 use peerage_api::target::Target;
 use peerage_api::{ApiError, ErrorCode};
 
+use super::batch::{GuestReport, Reports};
 use super::selector::{select_guests, usage_error};
 use super::unique_name::Risk;
-use crate::output::text::{or_unknown, to_single_line};
+use crate::output::text::or_unknown;
 use crate::vm_warnings::print_vm_warnings;
 use crate::{CliResult, Client, Console};
 
@@ -30,17 +31,21 @@ pub(super) async fn tag_guests(
     console: &mut Console,
 ) -> CliResult {
     let selection = select_guests(selectors, Risk::Destructive, client, console).await?;
-    let mut responses = Vec::new();
-    for Guest { node_id: node, engine, key, .. } in selection.guests.clone() {
+    let mut reports = Reports::of(selectors);
+    for guest in &selection.guests {
+        let Guest { node_id: node, engine, key, .. } = guest.clone();
         let request = TagGuest { node, engine, key, add: add.clone(), remove: remove.clone() };
-        let response = client.call(&request).await?;
-        print_tags(&to_single_line(&response.result.name), &response.result.tags, console);
-        print_vm_warnings(&response.vm_warnings, console);
-        responses.push(response);
+        let report = match client.call(&request).await {
+            Ok(tagged) => {
+                let tags = or_unknown(Some(&tagged.result.tags.join(","))).to_owned();
+                GuestReport::success(guest.full_name(), tags, &tagged)
+                    .with_warnings(&tagged.vm_warnings)
+            }
+            Err(error) => GuestReport::failure(guest.full_name(), error),
+        };
+        reports.add(report, console)?;
     }
-    if console.wants_json() {
-        console.print_json(&responses)?;
-    }
+    reports.finish(console)?;
     selection.check_complete()
 }
 

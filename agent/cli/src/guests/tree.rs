@@ -5,6 +5,7 @@ use peerage_api::cluster::node::GetStatus;
 use peerage_api::guests::{Branch, GetTree, Guest};
 
 use super::rows::{format_state, print_inventory_problems};
+use super::selector::list_filter;
 use crate::output::table::Table;
 use crate::output::text::{format_count, to_single_line};
 use crate::{CliResult, Client, Console};
@@ -21,9 +22,10 @@ pub(crate) async fn print_tree(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let request = GetTree { target: args.target.join(" "), bare: false };
+    let request = GetTree { target: list_filter(&args.target, client).await, bare: false };
     let branches = console.with_progress("querying the nodes", client.call(&request)).await?;
     if console.wants_json() {
+        print_inventory_problems(&branches, console);
         return console.print_json(&branches);
     }
     // Fall back to a generic title on error: a user who is allowed to view a guest might not be

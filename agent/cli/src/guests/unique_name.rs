@@ -36,6 +36,15 @@ pub(super) enum Preference {
     Manageable,
 }
 
+impl Preference {
+    /// Drops the matches that a preferred one hides.
+    pub(super) fn narrow(self, matches: &mut Vec<&Guest>) {
+        if self == Self::Manageable && matches.iter().any(|guest| guest.is_manageable()) {
+            matches.retain(|guest| guest.is_manageable());
+        }
+    }
+}
+
 /// Returns whether a word is `NAME` or `ENGINE:NAME`, and so neither `NODE/NAME` nor a filter. A name
 /// can contain any character but a slash.
 pub(super) fn is_bare_name(word: &str) -> bool {
@@ -43,7 +52,7 @@ pub(super) fn is_bare_name(word: &str) -> bool {
     !word.is_empty() && !word.contains('/') && !has_filter_key
 }
 
-/// Returns the only guest with this name or UUID among those that the user may see.
+/// Returns the only guest with this name, VMID or ID among those that the user may see.
 pub(super) async fn find_unique(
     text: &str,
     preferred: Preference,
@@ -57,7 +66,10 @@ pub(super) async fn find_unique(
     let pattern = name.name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "*");
     // What looks like an engine can be the start of the name.
     let start = if name.engine.is_some() { "*" } else { "" };
-    let request = GetTree { target: format!("{key}:{start}{pattern}"), bare: false };
+    // No filter matches both names and IDs.
+    let is_ambiguous = key == "name" && name.may_be_id();
+    let target = if is_ambiguous { String::new() } else { format!("{key}:{start}{pattern}") };
+    let request = GetTree { target, bare: false };
 
     // In a large cluster, a node needs several seconds to fetch the lists of all others.
     let deadline = Instant::now() + FETCH_TIMEOUT;
@@ -91,9 +103,7 @@ fn choose(
 ) -> Result<Guest, ApiError> {
     let guests: Vec<Guest> = tree.iter().flat_map(|branch| branch.guests.clone()).collect();
     let mut matches = name.find_matches(&guests);
-    if preferred == Preference::Manageable && matches.iter().any(|guest| guest.is_manageable()) {
-        matches.retain(|guest| guest.is_manageable());
-    }
+    preferred.narrow(&mut matches);
     matches.retain(|guest| !has_moved(guest, &guests));
 
     let mut silent_nodes = Vec::new();

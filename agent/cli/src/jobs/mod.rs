@@ -5,7 +5,7 @@ mod output;
 use std::time::Duration;
 
 use peerage_api::monitor::jobs::{CancelTask, FollowTask, Progress};
-use peerage_api::monitor::tasks::{Task, TaskStatus};
+use peerage_api::monitor::tasks::{Task, TaskStatus, warnings_in};
 use peerage_api::{ApiError, ErrorCode, HumanDuration};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -40,6 +40,15 @@ pub(super) async fn follow_job<T: DeserializeOwned>(
     client: &Client,
     console: &mut Console,
 ) -> Result<T, CliError> {
+    Ok(follow_job_with_warnings(id, client, console).await?.0)
+}
+
+/// Like [`follow_job`], and also returns the warnings that it has printed.
+pub(super) async fn follow_job_with_warnings<T: DeserializeOwned>(
+    id: &str,
+    client: &Client,
+    console: &mut Console,
+) -> Result<(T, Vec<String>), CliError> {
     until_interrupted(id, client, console, report_until_end).await
 }
 
@@ -68,7 +77,8 @@ async fn report_until_end<T: DeserializeOwned>(
     id: &str,
     client: &Client,
     console: &mut Console,
-) -> Result<T, CliError> {
+) -> Result<(T, Vec<String>), CliError> {
+    let mut warnings = Vec::new();
     let started_at = Instant::now();
     let mut cursor = OutputCursor::default();
     loop {
@@ -89,10 +99,16 @@ async fn report_until_end<T: DeserializeOwned>(
             if error_start.is_some_and(|first| line.starts_with(first)) {
                 break;
             }
-            console.print_info(line);
+            match warnings_in(line).pop() {
+                Some(warning) => {
+                    console.warn(line);
+                    warnings.push(warning);
+                }
+                None => console.print_info(line),
+            }
         }
         if let Some(outcome) = outcome {
-            return Ok(outcome?);
+            return Ok((outcome?, warnings));
         }
         show_progress(&task, started_at, console);
         sleep_until(requested_at + JOB_INTERVAL).await;
@@ -118,7 +134,7 @@ async fn print_until_end(id: &str, client: &Client, console: &mut Console) -> Cl
             Err(error) if is_first && error.code == ErrorCode::Unreachable => Err(error),
             Err(error) if is_outage(&error) => {
                 let limit = HumanDuration(FOLLOW_OUTAGE_MAX);
-                console.print_info(format_args!("{error}; waiting for it for up to {limit}"));
+                console.warn(format_args!("{error}; waiting for it for up to {limit}"));
                 poll_through_outage(&request, FOLLOW_OUTAGE_MAX, client).await
             }
             polled => polled,
@@ -169,7 +185,7 @@ pub(super) async fn wait_for_outcome<T: DeserializeOwned>(
     wait_for_end(id, client).await.map(|(outcome, _)| outcome)
 }
 
-/// Like [`wait_for_outcome`], and also returns the last line of the output, which is its summary.
+/// Like [`wait_for_outcome`], and also returns the end of the output. Its last line is the summary.
 pub(super) async fn wait_for_end<T: DeserializeOwned>(
     id: &str,
     client: &Client,
@@ -183,10 +199,7 @@ pub(super) async fn wait_for_end<T: DeserializeOwned>(
             Some(Err(error)) if has_agent_stopped => {
                 return Err(ApiError { code: ErrorCode::NodeUnreachable, ..error });
             }
-            Some(outcome) => {
-                let summary = task.record.output.lines().next_back();
-                return Ok((outcome, summary.unwrap_or_default().to_owned()));
-            }
+            Some(outcome) => return Ok((outcome, task.record.output)),
             None => sleep(JOB_INTERVAL).await,
         }
     }

@@ -7,7 +7,7 @@ use super::table::Table;
 use super::text::to_single_line;
 use crate::{CliResult, Console};
 
-#[derive(Debug, Clone, Copy, Args)]
+#[derive(Debug, Clone, Copy, Default, Args)]
 pub struct Confirmation {
     /// Do not ask for confirmation
     #[arg(long, short)]

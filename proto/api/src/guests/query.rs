@@ -56,6 +56,9 @@ pub struct Guest {
     pub id: String,
     /// The guest's identifier in paths and permissions: the name of a container or the id of a VM.
     pub key: String,
+    /// The VMID of a VM of libvirt or of a container of peerage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vmid: Option<u32>,
     /// The kind of guest.
     pub kind: Kind,
     /// The guest's state; `unknown` while its node does not respond or its engine is not running.
@@ -161,7 +164,7 @@ pub struct GuestName {
     pub node: String,
     /// The engine, if given.
     pub engine: Option<Engine>,
-    /// The guest's name, id or id prefix.
+    /// The guest's name, VMID, id or id prefix.
     pub name: String,
 }
 
@@ -186,6 +189,12 @@ impl FromStr for GuestName {
 }
 
 impl GuestName {
+    /// Returns whether the name looks like a VMID, or like the start of an id.
+    pub fn may_be_id(&self) -> bool {
+        let is_hex = self.name.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
+        self.name.parse::<u32>().is_ok() || is_hex && self.name.len() >= ID_MIN
+    }
+
     /// Returns the entries of `guests` that this reference matches. `guests` must be the guests of
     /// the referenced node. Id prefixes are tried only if no name or full id matches.
     pub fn find_matches<'g>(&self, guests: &'g [Guest]) -> Vec<&'g Guest> {
@@ -201,6 +210,12 @@ impl GuestName {
         {
             let whole = format!("{engine}:{}", self.name);
             named.extend(guests.iter().filter(|guest| guest.name == whole));
+        }
+        // A name hides a VMID. An imported guest and its original share theirs, and both match.
+        if let Ok(vmid) = self.name.parse::<u32>()
+            && !named.iter().any(|guest| guest.name == self.name)
+        {
+            named.extend(of_engine.clone().filter(|guest| guest.vmid == Some(vmid)));
         }
         if !named.is_empty() || self.name.len() < ID_MIN {
             return named;

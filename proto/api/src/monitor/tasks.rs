@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 
 use peerage_access_proto::{Privilege, Resource};
 use peerage_monitor_proto::tasks::JobState;
-pub use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
+pub use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus, warnings_in};
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -9,6 +9,7 @@ use peerage_api::forwards::{
 
 use super::print_change;
 use crate::completion::node_completer;
+use crate::guests::selector::to_name_or_uuid;
 use crate::output::table::Table;
 use crate::output::text::UNKNOWN;
 use crate::settings::objects::{NETWORK, ObjectCommand, run_object_command};
@@ -73,6 +74,7 @@ pub(crate) async fn run_network_command(
             destination,
         }) => {
             let (guest, guest_port) = destination;
+            let guest = to_name_or_uuid(&guest, client).await?;
             let guest_port = guest_port.unwrap_or(port);
             client.call(&AddPortForward { node, protocol, port, guest, guest_port }).await?
         }

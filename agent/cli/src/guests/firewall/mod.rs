@@ -14,7 +14,7 @@ use peerage_api::firewall::{
 };
 use peerage_api::{ApiError, ErrorCode};
 
-use super::selector::{select_vm, usage_error};
+use super::selector::{select_vm, to_name_or_uuid, usage_error};
 use crate::completion::guest_completer;
 use crate::{CliResult, Client, Console};
 
@@ -158,6 +158,8 @@ pub(crate) async fn run_firewall_command(
     let change = match command {
         FirewallCommand::Show { target } => return show::show(target, client, console).await,
         FirewallCommand::Test { from, to, service } => {
+            let from = to_name_or_uuid(&from, client).await?;
+            let to = to_name_or_uuid(&to, client).await?;
             return show::print_test(
                 &client.call(&TestFirewall { from, to, service }).await?,
                 console,

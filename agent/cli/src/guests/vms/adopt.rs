@@ -17,7 +17,7 @@ use serde_json::json;
 use super::hardware::print_warnings;
 use super::job::{JobArgs, VmAction};
 use crate::completion::guest_completer;
-use crate::guests::selector::select_vm;
+use crate::guests::selector::{is_name, select_vm};
 use crate::jobs::follow_job;
 use crate::output::confirm::Confirmation;
 use crate::output::table::Table;
@@ -25,7 +25,7 @@ use crate::{CliError, CliResult, Client, Console};
 
 #[derive(Debug, Args)]
 pub struct AdoptArgs {
-    /// The name or UUID of a libvirt VM on this host
+    /// The name or UUID of a libvirt VM on this host, or a filter that matches only it
     #[arg(add = guest_completer(), required_unless_present = "all")]
     name: Option<String>,
     /// Adopt every libvirt VM of this host that peerage does not manage
@@ -54,7 +54,8 @@ pub(super) async fn adopt_vm(args: AdoptArgs, client: &Client, console: &mut Con
     let local = &client.clone().through(None);
     let host = local.call(&GetStatus {}).await?.node;
     let name = args.name.as_deref().unwrap_or_default();
-    let (node, name) = name.split_once('/').unwrap_or((&host.name, name));
+    let is_filter = !is_name(name);
+    let (node, name) = name.split_once('/').filter(|_| !is_filter).unwrap_or((&host.name, name));
 
     // Both `--node` and NODE/NAME can name another node.
     let mut named_nodes = client.forwarded_to().into_iter().chain([node]);
@@ -68,7 +69,12 @@ pub(super) async fn adopt_vm(args: AdoptArgs, client: &Client, console: &mut Con
         return adopt_all(&args, &host.name, local, console).await;
     }
 
-    let (_, uuid) = select_vm(&format!("{}/{name}", host.name), local).await?;
+    let selector = if is_filter {
+        format!("{name} node:{}", host.id)
+    } else {
+        format!("{}/{name}", host.name)
+    };
+    let (_, uuid) = select_vm(&selector, local).await?;
     let Submission { accepted, permit } = submit_with_consent(&args, uuid, local, console).await?;
     if args.job.detach && accepted.task.is_some() {
         // The job reads the permit after this process exits, so keep the file. It expires later.

@@ -1,7 +1,8 @@
-//! `peerage guest set`, which changes the hardware and options of a VM.
+//! `peerage guest set`, which changes the hardware and options of guests.
 
 use clap::Args;
 use clap::builder::BoolishValueParser;
+use peerage_api::guests::Guest;
 use peerage_api::guests::devices::{DeviceName, DeviceOptions};
 use peerage_api::guests::vms::container::HostMount;
 use peerage_api::guests::vms::{
@@ -19,15 +20,16 @@ use super::hardware_flags::HardwareFlags;
 use super::job::{JobArgs, VmAction};
 use super::remove::{disk_loss_error, require_terminal};
 use crate::completion::{guest_completer, image_completer, network_completer, object_completer};
-use crate::guests::selector::{select_vm, usage_error};
+use crate::guests::batch::{Batch, BatchArgs, JobCost};
+use crate::guests::selector::{GUESTS_HELP, only_name, select_vm, usage_error, vm_id};
+use crate::guests::unique_name::Risk;
 use crate::output::confirm::Confirmation;
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Args)]
 pub struct SetArgs {
-    /// The VM, as [NODE/]NAME or [NODE/]UUID
-    #[arg(add = guest_completer())]
-    guest: String,
+    #[arg(help = GUESTS_HELP, required = true, add = guest_completer())]
+    guests: Vec<String>,
     /// Rename the guest; its own host name stays
     #[arg(long)]
     name: Option<VmName>,
@@ -161,7 +163,7 @@ pub struct SetArgs {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    confirmation: Confirmation,
+    batch: BatchArgs,
     #[command(flatten)]
     job: JobArgs,
     #[command(flatten)]
@@ -227,14 +229,74 @@ pub(super) async fn change_vm(args: SetArgs, client: &Client, console: &mut Cons
         return Err(error.hint("`peerage guest set --help` lists the options").into());
     }
 
-    let (node, uuid) = select_vm(&args.guest, client).await?;
+    let Some(guest) = only_name(&args.guests) else {
+        return change_selection(&args.guests, changes, args.batch, args.job, client, console)
+            .await;
+    };
+    let (node, uuid) = select_vm(guest, client).await?;
     let request = ChangeVm { node, uuid, changes, dry_run: args.job.dry_run };
-    if !request.dry_run && !args.confirmation.yes {
-        confirm_losses(&args.guest, &request, args.confirmation, client, console).await?;
+    if !request.dry_run && !args.batch.confirmation.yes {
+        confirm_losses(guest, &request, args.batch.confirmation, client, console).await?;
     }
 
     let accepted = console.with_progress("checking", client.call(&request)).await?;
     args.job.follow_and_report(VmAction::Change, &accepted, client, console).await
+}
+
+async fn change_selection(
+    selectors: &[String],
+    changes: VmChanges,
+    args: BatchArgs,
+    job: JobArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let batch = Batch::select_vms(selectors, Risk::Destructive, args, client, console).await?;
+    if let Some(option) = option_for_one_guest(&changes).filter(|_| batch.guests().len() > 1) {
+        let message = format!("{option} is for one guest, and this selects {}", batch.describe());
+        return Err(usage_error(message).hint("run the command once for each guest").into());
+    }
+    if !job.dry_run && !batch.guests().is_empty() {
+        let guests = batch.describe();
+        let deletes_disks = !changes.remove_disks.is_empty() && !changes.keep_disks;
+        if deletes_disks {
+            let disks = changes.remove_disks.join(", ");
+            args.confirmation.require(&format!("this deletes {disks} of {guests}"), console)?;
+        }
+        if changes_firmware(&changes) {
+            let loss = format!("this can discard the UEFI variables or the TPM state of {guests}");
+            args.confirmation.require(&loss, console)?;
+        } else if !deletes_disks {
+            batch.confirm_filter("change", console)?;
+        }
+    }
+
+    let submit = async |guest: &Guest, client: &Client| {
+        let node = guest.node_id.clone();
+        let uuid = vm_id(guest, &guest.full_name())?;
+        let request = ChangeVm { node, uuid, changes: changes.clone(), dry_run: job.dry_run };
+        Ok(VmAction::Change.submission(guest, client.call(&request).await?))
+    };
+    let cost = if changes.move_disks.is_empty() { JobCost::Light } else { JobCost::Heavy };
+    batch.run(cost, job.detach && !job.dry_run, submit, client, console).await
+}
+
+/// Returns an option whose value no two guests may share.
+fn option_for_one_guest(changes: &VmChanges) -> Option<&'static str> {
+    let mut cards = changes.add_nets.iter().chain(changes.set_nets.iter().map(|net| &net.to));
+    let options = [
+        ("--name", changes.name.is_some()),
+        ("--vmid", changes.vmid.is_some()),
+        ("--hostname", changes.cloud_init.hostname.is_some()),
+        ("--ip", !changes.cloud_init.addresses.is_empty()),
+        ("mac=", cards.any(|card| card.mac.is_some())),
+    ];
+    options.into_iter().find(|(_, is_given)| *is_given).map(|(option, _)| option)
+}
+
+fn changes_firmware(changes: &VmChanges) -> bool {
+    let hardware = &changes.hardware;
+    changes.firmware.is_some() || hardware.firmware_size.is_some() || hardware.tpm.is_some()
 }
 
 /// Has the user confirm a change that deletes disks, UEFI variables or a TPM.
@@ -254,8 +316,7 @@ async fn confirm_losses(
         confirmation.ask(&format!("Remove them from {}?", guest), console)?;
     }
 
-    let hardware = &changes.hardware;
-    if changes.firmware.is_some() || hardware.firmware_size.is_some() || hardware.tpm.is_some() {
+    if changes_firmware(changes) {
         let vm = check_and_fetch_vm(request, client).await?;
         if let Some(loss) = vm.loss_of_firmware_state(changes) {
             confirmation.require(loss, console)?;

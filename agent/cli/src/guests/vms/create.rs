@@ -19,7 +19,7 @@ use crate::completion::{
     disk_image_completer, guest_completer, image_completer, network_completer,
     node_prefix_completer, object_completer, pool_completer,
 };
-use crate::guests::selector::{select_vm, usage_error, with_node};
+use crate::guests::selector::{GUEST_HELP, select_vm, usage_error, with_node};
 use crate::guests::unique_name::Risk;
 use crate::{CliResult, Client, Console};
 
@@ -103,8 +103,7 @@ struct ContainerArgs {
 
 #[derive(Debug, Args)]
 pub struct CloneArgs {
-    /// The VM or template, as [NODE/]NAME or [NODE/]UUID
-    #[arg(add = guest_completer())]
+    #[arg(help = GUEST_HELP, add = guest_completer())]
     guest: String,
     /// The clone, as NAME or NODE/NAME [default node: that of the source]
     name: NewVmName,

@@ -4,6 +4,7 @@
 //! request is a dry run, the node also starts a job, and returns the ID of the task that tracks it.
 
 use clap::Args;
+use peerage_api::guests::Guest;
 use peerage_api::guests::vms::{VmResult, VmTask};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -11,7 +12,8 @@ use tokio::time::Instant;
 use super::hardware::{print_hardware, print_warnings};
 use super::ready::{AwaitedVm, ReadyArgs, WaitReport};
 use crate::guests::accepted_job::print_detached;
-use crate::jobs::follow_job;
+use crate::guests::batch::{GuestReport, Submission};
+use crate::jobs::follow_job_with_warnings;
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Clone, Copy, Args)]
@@ -48,6 +50,16 @@ impl VmAction {
         }
     }
 
+    /// Turns the response for one of several guests into a task to follow, or into the result of a dry run.
+    pub(super) fn submission(self, guest: &Guest, accepted: VmTask) -> Submission {
+        if let Some(task) = accepted.task {
+            return Submission::Task(task);
+        }
+        let message = format!("dry run: it would be {}", self.participle());
+        let report = GuestReport::success(guest.full_name(), message, &accepted);
+        Submission::Ended(Box::new(report.with_warnings(&accepted.plan.warnings)))
+    }
+
     fn describe_dry_run(self, guest: &str) -> String {
         let done = self.participle();
         match self {
@@ -66,7 +78,11 @@ impl VmAction {
 /// The output of `--json`.
 #[derive(Serialize)]
 struct VmReport<'r> {
+    /// `NODE/ENGINE:NAME`, as in the output of the other commands.
+    guest: String,
     node: &'r str,
+    notes: &'r [String],
+    warnings: Vec<String>,
     #[serde(flatten)]
     result: VmResult,
     #[serde(flatten)]
@@ -100,6 +116,7 @@ impl JobArgs {
         let VmTask { node, task: task_id, plan, notes } = accepted;
         let is_dry_run = task_id.is_none();
         if console.wants_json() && (self.detach || is_dry_run) {
+            print_warnings(plan, console);
             return console.print_json(accepted);
         }
         for note in notes {
@@ -118,7 +135,8 @@ impl JobArgs {
             return print_detached(accepted, task_id, console);
         }
 
-        let result: VmResult = follow_job(task_id, client, console).await?;
+        let (result, warnings) =
+            follow_job_with_warnings::<VmResult>(task_id, client, console).await?;
         if action == VmAction::Import && plan.template {
             console.print_info(format_args!(
                 "it is a template: see `peerage guest clone {guest} --help`"
@@ -130,7 +148,8 @@ impl JobArgs {
         let vm = AwaitedVm { node, name: &result.name, uuid, key, started: Instant::now() };
         let wait = ready.wait_and_print(&vm, client, console).await?;
         if console.wants_json() {
-            console.print_json(&VmReport { node, result, wait: &wait })?;
+            let guest = format!("{node}/{}:{}", result.id.engine(), result.name);
+            console.print_json(&VmReport { guest, node, notes, warnings, result, wait: &wait })?;
         }
         wait.into_result()
     }

@@ -19,6 +19,7 @@ mod ssh_key_check;
 use clap::Subcommand;
 
 use crate::completion::guest_completer;
+use crate::guests::selector::GUEST_HELP;
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Subcommand)]
@@ -32,11 +33,10 @@ pub enum VmCommand {
     /// Show the hardware of a VM or a container, and its pending changes
     #[command(aliases = ["config", "pending"])]
     Hardware {
-        /// The VM, as [NODE/]NAME or [NODE/]UUID
-        #[arg(add = guest_completer())]
+        #[arg(help = GUEST_HELP, add = guest_completer())]
         guest: String,
     },
-    /// Change the hardware and options of a VM or a container
+    /// Change the hardware and options of VMs or containers
     ///
     /// What cannot change while the VM runs is pending until it has been stopped and started.
     Set(Box<change::SetArgs>),
@@ -45,7 +45,7 @@ pub enum VmCommand {
     /// The clone gets its own UUID, MAC addresses and host name. It inherits the cloud-init user
     /// and keys, and a gateway that fits its --ip, but no fixed address.
     Clone(Box<create::CloneArgs>),
-    /// Delete a stopped VM or container with its disks, permissions and tags
+    /// Delete stopped VMs or containers with their disks, permissions and tags
     #[command(alias = "destroy")]
     Remove(remove::RemoveArgs),
     /// Let peerage manage an existing libvirt VM; run it as root on the VM's host

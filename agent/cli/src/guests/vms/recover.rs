@@ -21,7 +21,7 @@ use peerage_api::{ApiError, ErrorCode, HumanDuration};
 use super::job::{JobArgs, VmAction};
 use super::replication::{find_replicated, without_engine};
 use crate::completion::guest_completer;
-use crate::guests::selector::{select_vm, usage_error};
+use crate::guests::selector::{select_vm, to_name_or_uuid, usage_error};
 use crate::output::confirm::Confirmation;
 use crate::output::table::Table;
 use crate::output::text::UNKNOWN;
@@ -66,6 +66,9 @@ pub(super) async fn recover_vm(
     console: &mut Console,
 ) -> CliResult {
     let mut guest = args.guest;
+    if let Some(guest) = &mut guest {
+        *guest = to_name_or_uuid(guest, client).await?;
+    }
     let node = match (args.target, &mut guest) {
         (Some(target), _) => target,
         (None, Some(guest)) => {

@@ -1,26 +1,27 @@
-//! `peerage guest remove`, which deletes a VM once the user has confirmed the loss of its disks.
+//! `peerage guest remove`, which deletes guests once the user has confirmed the loss of their disks.
 
 use clap::Args;
-use peerage_api::guests::vms::{DiskDetails, GetVm, RemoveVm};
+use peerage_api::guests::Guest;
+use peerage_api::guests::vms::{DiskDetails, GetVm, RemoveVm, VmId};
 use peerage_api::{ApiError, ErrorCode};
 
 use super::hardware::format_disk;
 use super::job::{JobArgs, VmAction};
 use crate::completion::guest_completer;
-use crate::guests::selector::select_vm;
-use crate::output::confirm::Confirmation;
+use crate::guests::batch::{Batch, BatchArgs, JobCost};
+use crate::guests::selector::{GUESTS_HELP, only_name, select_vm, vm_id};
+use crate::guests::unique_name::Risk;
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Args)]
 pub struct RemoveArgs {
-    /// The VM, as [NODE/]NAME or [NODE/]UUID
-    #[arg(add = guest_completer())]
-    guest: String,
+    #[arg(help = GUESTS_HELP, required = true, add = guest_completer())]
+    guests: Vec<String>,
     /// Leave its disks where they are, as when their storage is gone
     #[arg(long)]
     keep_disks: bool,
     #[command(flatten)]
-    confirmation: Confirmation,
+    batch: BatchArgs,
     #[command(flatten)]
     job: JobArgs,
 }
@@ -30,28 +31,78 @@ pub(super) async fn remove_vm(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let (node, uuid) = select_vm(&args.guest, client).await?;
-    let name = client.call(&GetVm { node: node.clone(), uuid: uuid.clone() }).await?.name;
-    let request =
-        RemoveVm { node, uuid, name, keep_disks: args.keep_disks, dry_run: args.job.dry_run };
-
-    if !request.dry_run && !args.confirmation.yes {
-        confirm_removal(&request, client, console).await?;
+    let Some(guest) = only_name(&args.guests) else {
+        return remove_selection(&args, client, console).await;
+    };
+    let (node, uuid) = select_vm(guest, client).await?;
+    let request = args.to_request(node, uuid, client).await?;
+    if args.needs_confirmation() {
+        confirm_removal(&preview_loss(&request, client).await?, &request.name, console)?;
     }
 
     let accepted = console.with_progress("checking", client.call(&request)).await?;
     args.job.follow_and_report(VmAction::Remove, &accepted, client, console).await
 }
 
-/// Shows what a dry run would delete, and has the user type the VM's name.
-async fn confirm_removal(request: &RemoveVm, client: &Client, console: &mut Console) -> CliResult {
+async fn remove_selection(args: &RemoveArgs, client: &Client, console: &mut Console) -> CliResult {
+    let batch =
+        Batch::select_vms(&args.guests, Risk::Destructive, args.batch, client, console).await?;
+    let request_for = async |guest: &Guest, client: &Client| {
+        args.to_request(guest.node_id.clone(), vm_id(guest, &guest.full_name())?, client).await
+    };
+    if args.needs_confirmation() && !batch.guests().is_empty() {
+        let mut losses = Vec::new();
+        for guest in batch.guests() {
+            let preview = async { preview_loss(&request_for(guest, client).await?, client).await };
+            losses.push(match console.with_progress("checking", preview).await {
+                Ok(loss) => loss,
+                Err(error) => format!(
+                    "this tries to delete {}, which fails at present: {}",
+                    guest.full_name(),
+                    error.message
+                ),
+            });
+        }
+        confirm_removal(&losses.join("\n"), &batch.format_count(), console)?;
+    }
+
+    let submit = async |guest: &Guest, client: &Client| {
+        let accepted = client.call(&request_for(guest, client).await?).await?;
+        Ok(VmAction::Remove.submission(guest, accepted))
+    };
+    batch.run(JobCost::Light, args.job.detach, submit, client, console).await
+}
+
+impl RemoveArgs {
+    fn needs_confirmation(&self) -> bool {
+        !self.job.dry_run && !self.batch.confirmation.yes
+    }
+
+    async fn to_request(
+        &self,
+        node: String,
+        uuid: VmId,
+        client: &Client,
+    ) -> Result<RemoveVm, ApiError> {
+        let name = client.call(&GetVm { node: node.clone(), uuid: uuid.clone() }).await?.name;
+        Ok(RemoveVm { node, uuid, name, keep_disks: self.keep_disks, dry_run: self.job.dry_run })
+    }
+}
+
+/// Describes what a dry run would delete.
+async fn preview_loss(request: &RemoveVm, client: &Client) -> Result<String, ApiError> {
     let preview = client.call(&RemoveVm { dry_run: true, ..request.clone() }).await?;
     let disks = if request.keep_disks { ", and keeps its disks" } else { " and its disks" };
     let summary = format!("this deletes {}/{}{disks}", preview.node, request.name);
-    let loss = disk_loss_error(&summary, &preview.plan.disks);
-    require_terminal(&loss, console)?;
-    if !console.confirm_by_name(&loss, &request.name)? {
-        let message = "that is not its name: nothing was removed";
+    Ok(disk_loss_error(&summary, &preview.plan.disks).message)
+}
+
+/// Shows the loss, and has the user type `answer`: the name of the guest, or how many there are.
+fn confirm_removal(loss: &str, answer: &str, console: &mut Console) -> CliResult {
+    let loss = &ApiError::new(ErrorCode::Refused, loss);
+    require_terminal(loss, console)?;
+    if !console.confirm_by_name(loss, answer)? {
+        let message = format!("that is not {answer}: nothing was removed");
         return Err(ApiError::new(ErrorCode::Refused, message).into());
     }
     Ok(())

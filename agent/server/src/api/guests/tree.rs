@@ -11,6 +11,7 @@ use peerage_api::target::Target;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guests::NodeGuests;
 use peerage_host::clock::rfc3339;
+use peerage_inventory::vmids::Vmids;
 use peerage_inventory::{
     Engine, Guest as ListedGuest, GuestKey, Health, Labels, Load, SourceStatus, State, hosts,
 };
@@ -164,6 +165,7 @@ impl Agent {
             virtual_members: hosts(&inventories),
             policy: &self.sign_in.rights().policy(),
             labels: &self.node_and_guest_labels(),
+            vmids: &self.vms.vmids(),
             now_ms: self.now_ms(),
             caller,
             target,
@@ -185,6 +187,7 @@ struct TreeBuilder<'d> {
     caller: &'d Caller,
     target: &'d Target,
     labels: &'d Labels,
+    vmids: &'d Vmids,
     /// For each cluster member that is itself a VM or container: the node that hosts it, and its
     /// guest key there.
     virtual_members: BTreeMap<NodeId, (NodeId, GuestKey)>,
@@ -307,6 +310,11 @@ impl TreeBuilder<'_> {
             tags: guest.tags.clone(),
             node_tags: branch.tags.clone(),
             engine_health: health,
+            vmid: self
+                .vmids
+                .get(guest.key())
+                .filter(|_| guest.is_manageable())
+                .map(|held| held.vmid),
             age_s,
             member: None,
         }

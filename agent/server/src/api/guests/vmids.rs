@@ -238,6 +238,7 @@ fn unlisted_guest(uuid: &str, node_id: NodeId, node: String) -> Guest {
         engine: Engine::of_uuid(uuid),
         id: uuid.to_owned(),
         key: uuid.to_owned(),
+        vmid: None,
         kind: if is_container_uuid(uuid) { Kind::Container } else { Kind::Vm },
         state: State::Unknown,
         engine_state: String::new(),

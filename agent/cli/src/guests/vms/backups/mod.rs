@@ -23,7 +23,9 @@ use self::status::show_status;
 use crate::completion::{guest_completer, node_completer, object_completer};
 use crate::guests::accepted_job::DetachArgs;
 use crate::guests::batch::{Batch, BatchArgs, JobCost, Submission};
-use crate::guests::selector::{only_name, select_vm, select_vm_at_risk, usage_error, vm_id};
+use crate::guests::selector::{
+    GUESTS_HELP, only_name, select_vm, select_vm_at_risk, to_name_or_uuid, usage_error, vm_id,
+};
 use crate::guests::unique_name::Risk;
 use crate::output::confirm::Confirmation;
 use crate::output::table::Table;
@@ -35,8 +37,7 @@ use crate::{CliResult, Client, Console};
 pub struct VmBackupArgs {
     #[command(subcommand)]
     command: Option<VmBackupCommand>,
-    /// VMs as [NODE/]NAME or [NODE/]UUID, or a filter that selects them, such as tag:prod
-    #[arg(required = true, add = guest_completer())]
+    #[arg(help = GUESTS_HELP, required = true, add = guest_completer())]
     guests: Vec<String>,
     /// A storage with the content type backup [default: the node's only one]
     #[arg(long, value_name = "ID", add = object_completer("storage"))]
@@ -63,7 +64,7 @@ pub struct VmBackupArgs {
 enum VmBackupCommand {
     /// List the backups on the storages of all nodes
     List {
-        /// Only those of one VM: NODE/NAME, or the NAME or UUID of one that may be gone
+        /// Only those of one guest; one that is gone is found by its NAME or UUID
         #[arg(add = guest_completer())]
         vm: Option<String>,
         /// Only those on this storage
@@ -165,13 +166,10 @@ async fn back_up_vms(args: &VmBackupArgs, client: &Client, console: &mut Console
         return args.job.run(&args.to_request(node, uuid), client, console).await;
     }
 
-    let mut batch =
-        Batch::select(&args.guests, Risk::Harmless, args.batch, client, console).await?;
-    batch.skip_in_filter("it is neither a VM of libvirt nor a container of peerage", |guest| {
-        !guest.is_manageable()
-    });
+    let batch =
+        Batch::select_vms(&args.guests, Risk::Harmless, args.batch, client, console).await?;
     if args.dry_run {
-        return batch.print_selection(console);
+        return batch.print_selection(client, console).await;
     }
     batch.confirm_filter("back up", console)?;
     let submit = async |guest: &Guest, client: &Client| {
@@ -204,10 +202,12 @@ impl StoredBackupArgs {
 /// that VM may have been deleted.
 async fn resolve_existing_vm(request: &mut ListVmBackups, client: &Client) -> CliResult {
     let Some(guest) = &request.vm else { return Ok(()) };
+    let guest = to_name_or_uuid(guest, client).await?;
     if !guest.contains('/') {
+        request.vm = Some(guest);
         return Ok(());
     }
-    let (node, uuid) = select_vm(guest, client).await?;
+    let (node, uuid) = select_vm(&guest, client).await?;
     request.node.get_or_insert(node);
     request.vm = Some(uuid.to_string());
     Ok(())
@@ -221,6 +221,9 @@ async fn list_backups(
     let list = fetch_backups(request, client).await?;
     for problem in &list.problems {
         console.warn(problem);
+    }
+    for backup in &list.backups {
+        warn_if_in_future(backup, console);
     }
     if console.wants_json() {
         return console.print_json(&list);
@@ -239,7 +242,6 @@ async fn list_backups(
 
     let mut table = Table::new(&["BACKUP", "TYPE", "SIZE", "CONSISTENCY", "NODE", "JOB", "STATE"]);
     for backup in &list.backups {
-        warn_if_in_future(backup, console);
         let origin = &backup.origin;
         let kind = if origin.parent.is_some() { "incremental" } else { "full" };
         let size = backup.size.to_string();

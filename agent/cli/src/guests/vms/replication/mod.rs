@@ -15,7 +15,7 @@ use peerage_api::{ApiError, Span};
 use self::wait::RoundWait;
 use crate::completion::{guest_completer, node_completer, object_completer};
 use crate::guests::migrate::parse_rate;
-use crate::guests::selector::{ambiguous_name_error, select_vm, select_vm_at_risk};
+use crate::guests::selector::{GUEST_HELP, ambiguous_name_error, select_vm, select_vm_at_risk};
 use crate::guests::unique_name::Risk;
 use crate::output::confirm::Confirmation;
 use crate::{CliResult, Client, Console};
@@ -29,8 +29,7 @@ const POLICY_OPTIONS: [&str; 5] = ["to", "every", "storage", "bwlimit", "wait"];
     group = ArgGroup::new("change").args(POLICY_OPTIONS).multiple(true).requires("guest")
 )]
 pub struct ReplicateArgs {
-    /// The guest, as [NODE/]NAME or [NODE/]UUID
-    #[arg(add = guest_completer())]
+    #[arg(help = GUEST_HELP, add = guest_completer())]
     guest: Option<String>,
     #[command(flatten)]
     policy: PolicyArgs,
