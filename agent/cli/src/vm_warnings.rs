@@ -68,7 +68,7 @@ pub(super) async fn warn_of_denial(denied: &[String], client: &Client, console: 
     let mut node_vms = match fetch_own_vms(client).await {
         Ok(node_vms) => node_vms,
         Err(error) => {
-            console.print_info(format_args!("cannot list the affected VMs: {}", error.message));
+            console.warn(format_args!("cannot list the affected VMs: {}", error.message));
             return;
         }
     };

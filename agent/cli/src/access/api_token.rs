@@ -113,11 +113,18 @@ async fn create_token(args: CreateArgs, client: &Client, console: &mut Console) 
     let ttl = ttl.map(|ttl| ttl.resolve(console));
     let created =
         client.call(&CreateToken { name, user, scopes: scope, ttl, current: None }).await?;
+    let about = &created.about;
+    let users = client.call(&ListUsers {}).await.unwrap_or_default();
+    if users.iter().any(|details| {
+        details.user.name == about.user
+            && details.realm.as_ref().is_some_and(|realm| realm.tokens_end.is_some())
+    }) {
+        console.warn("warning: it works only within the realm's token lifetime after the user's last sign-in");
+    }
     if console.wants_json() {
         return console.print_json(&created);
     }
     console.print_line(if proxmox { &created.proxmox } else { &created.token })?;
-    let about = &created.about;
     let until = match &about.expires {
         Some(expires) => format!("until {expires}"),
         None => "without expiry".to_owned(),
@@ -129,13 +136,6 @@ async fn create_token(args: CreateArgs, client: &Client, console: &mut Console) 
         about.user,
         about.scopes.join(", ")
     ));
-    let users = client.call(&ListUsers {}).await.unwrap_or_default();
-    if users.iter().any(|details| {
-        details.user.name == about.user
-            && details.realm.as_ref().is_some_and(|realm| realm.tokens_end.is_some())
-    }) {
-        console.warn("warning: it works only within the realm's token lifetime after the user's last sign-in");
-    }
     Ok(())
 }
 

@@ -129,8 +129,8 @@ async fn add_grant(args: AddArgs, client: &Client, console: &mut Console) -> Cli
         console.print_json(&checked)?;
     } else {
         print_grant(&checked.grant, "", console)?;
-        warn_if_default_replaced(&checked.grant, console);
     }
+    warn_if_default_replaced(&checked.grant, console);
     warn_if_unmatched(&checked, console);
     Ok(())
 }
@@ -153,7 +153,7 @@ fn warn_if_default_replaced(grant: &Grant, console: &mut Console) {
     // propagates to subpaths.
     let equals_default = grant.role == role && grant.until.is_none() && grant.propagate;
     if grant.path == "/" && !grant.forbid && !equals_default {
-        console.print_info(format_args!(
+        console.warn(format_args!(
             "the default permissions of {whom} no longer apply; to keep them:\n  peerage grant add \
              --to {} --role {role} --path /",
             grant.to
@@ -163,6 +163,9 @@ fn warn_if_default_replaced(grant: &Grant, console: &mut Console) {
 
 async fn list_grants(client: &Client, console: &mut Console) -> CliResult {
     let grants = client.call(&ListGrants {}).await?;
+    for grant in &grants {
+        warn_if_unmatched(grant, console);
+    }
     if console.wants_json() {
         return console.print_json(&grants);
     }
@@ -183,11 +186,7 @@ async fn list_grants(client: &Client, console: &mut Console) -> CliResult {
             grant.reason.as_deref().unwrap_or(""),
         ]);
     }
-    console.print_table(&table)?;
-    for grant in &grants {
-        warn_if_unmatched(grant, console);
-    }
-    Ok(())
+    console.print_table(&table)
 }
 
 /// Returns the short id that `peerage grant remove` accepts.

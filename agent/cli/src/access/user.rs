@@ -253,7 +253,7 @@ async fn ask_to_revoke_tokens(
 
 fn print_password_change(changed: &PasswordChanged, console: &mut Console) -> CliResult {
     if console.wants_json() {
-        return console.print_json(changed);
+        console.print_json(changed)?;
     }
     let name = &changed.user.name;
     console.print_info(format_args!("{name} has a new password, and is signed out everywhere"));
@@ -261,16 +261,15 @@ fn print_password_change(changed: &PasswordChanged, console: &mut Console) -> Cl
         console.print_info(format_args!("the token {} is revoked", token.name));
     }
     if !changed.tokens.is_empty() {
-        console.warn("these tokens still work:");
+        let mut lines = vec!["these tokens still work:".to_owned()];
         for token in &changed.tokens {
             let scopes = token.scopes.join(" ");
             let created = &token.created;
-            console.print_info(format_args!("  {} ({scopes}), created {created}", token.name));
+            lines.push(format!("  {} ({scopes}), created {created}", token.name));
         }
-        console.print_info(
-            "  if the old password was stolen, repeat this with --revoke-tokens, or run \
-             `peerage token remove NAME`",
-        );
+        let advice = "  if the old password was stolen, repeat this with --revoke-tokens, or run \
+             `peerage token remove NAME`";
+        console.warn(format_args!("{}\n{advice}", lines.join("\n")));
     }
     Ok(())
 }

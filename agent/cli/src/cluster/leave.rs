@@ -58,7 +58,7 @@ pub(crate) async fn leave_cluster(
     };
     warnings.print(&departure.vm_warnings, console);
     if console.wants_json() {
-        return console.print_json(&departure);
+        console.print_json(&departure)?;
     }
     let departure = departure.result;
     console.print_info(format_args!(
@@ -69,10 +69,8 @@ pub(crate) async fn leave_cluster(
         console.print_info(format_args!("notified: {}", departure.told.join(", ")));
     }
     if let Some(notice) = &departure.notice {
-        console.print_info(&notice.message);
-        if let Some(hint) = &notice.hint {
-            console.print_info(format_args!("  {hint}"));
-        }
+        let hint = notice.hint.as_ref().map(|hint| format!("\n  {hint}")).unwrap_or_default();
+        console.warn(format_args!("{}{hint}", notice.message));
     }
     console.print_info(format_args!("its old data is archived in {}", departure.backup));
     Ok(())

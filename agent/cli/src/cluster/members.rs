@@ -365,7 +365,7 @@ pub(crate) async fn remove_member(
     let exposed_count =
         exposed.iter().filter(|secret| secret.known_to.contains(&removed.name)).count();
     if exposed_count > 0 {
-        console.print_info(format_args!(
+        console.warn(format_args!(
             "{} knows {}: `peerage settings secrets` lists what to rotate",
             removed.name,
             format_count(exposed_count as u64, "secret")

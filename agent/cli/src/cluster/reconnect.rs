@@ -31,7 +31,7 @@ pub(crate) async fn reconnect_to_members(
     let outcome =
         console.with_progress("reconnecting to the other members", client.call(&request)).await?;
     if console.wants_json() {
-        return console.print_json(&outcome);
+        console.print_json(&outcome)?;
     }
     let names: Vec<_> = outcome.met.iter().map(|member| member.name.as_str()).collect();
     console.print_info(format_args!(
@@ -40,7 +40,7 @@ pub(crate) async fn reconnect_to_members(
         outcome.datacenter.name
     ));
     for missed in &outcome.missed {
-        console.print_info(format_args!("not reached: {}", missed.message));
+        console.warn(format_args!("not reached: {}", missed.message));
     }
     Ok(())
 }

@@ -96,7 +96,7 @@ fn confirm_reset(args: &ResetArgs, about: &Table, console: &mut Console) -> CliR
 
 fn print_reset_result(reset: &IdentityReset, console: &mut Console) -> CliResult {
     if console.wants_json() {
-        return console.print_json(reset);
+        console.print_json(reset)?;
     }
     let was = reset.was.as_deref().map_or("unidentified", abbreviate_id);
     let is = abbreviate_id(&reset.node.id);
@@ -107,11 +107,11 @@ fn print_reset_result(reset: &IdentityReset, console: &mut Console) -> CliResult
         console.print_info(format_args!("its old data is archived in {backup}"));
     }
     if let Some(old_key) = &reset.old_key {
-        console.print_info(format_args!(
+        console.warn(format_args!(
             "its old key is kept in {old_key}; delete it if another host has the same key"
         ));
     }
-    console.print_info(EFFECT_ON_VMS);
+    console.warn(EFFECT_ON_VMS);
     Ok(())
 }
 

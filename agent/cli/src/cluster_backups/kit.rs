@@ -35,7 +35,7 @@ pub(crate) async fn save_kit(args: KitArgs, client: &Client, console: &mut Conso
 
     let kit = client.call(&MakeRecoveryKit { storage }).await?;
     for note in &kit.notes {
-        console.print_info(note);
+        console.warn(note);
     }
     let partial = file.with_added_extension(format!("{}.partial", std::process::id()));
     let replacement = Replacement::new(&file).temp_path(partial).mode(0o600).overwrite(force);

@@ -63,9 +63,9 @@ pub(crate) async fn restore_cluster(
         (client.backups()?.look)(backup.path()).map_err(|error| backup.rename_in(error))?;
     if args.dry_run {
         print_dry_run(&args, &contents, console)?;
-        if !args.identity && !console.wants_json() {
+        if !args.identity {
             for missing in client.missing_secrets(backup.path())? {
-                console.print_info(format_args!("would be left out: {missing}"));
+                console.warn(format_args!("would be left out: {missing}"));
             }
         }
         return Ok(());
@@ -79,6 +79,10 @@ pub(crate) async fn restore_cluster(
     let sending = upload_and_restore(backup.path(), args.name, args.node_name, client);
     let restored = console.with_progress("restoring", sending).await?;
     impact::warn(Some(ListImpact::default()), client, console).await;
+    print_items_not_restored(&restored.backup, console);
+    for left in &restored.left_out {
+        console.warn(format_args!("left out: {left}"));
+    }
     if console.wants_json() {
         return console.print_json(&restored);
     }
@@ -92,10 +96,6 @@ pub(crate) async fn restore_cluster(
     ));
     if restored.backup.members.iter().any(|member| member.eq_ignore_ascii_case(node)) {
         console.print_info(format_args!("{node} takes over the settings of the old {node}"));
-    }
-    print_items_not_restored(&restored.backup, console);
-    for left in &restored.left_out {
-        console.print_info(format_args!("left out: {left}"));
     }
     console.print_info(format_args!(
         "to read the old history: peerage settings history PATH --in {}",
@@ -203,7 +203,7 @@ fn print_items_not_restored(contents: &BackupContents, console: &mut Console) {
         ("API tokens", &contents.tokens),
     ];
     for (what, names) in left.into_iter().filter(|(_, names)| !names.is_empty()) {
-        console.print_info(format_args!("not restored: {what}: {}", names.join(", ")));
+        console.warn(format_args!("not restored: {what}: {}", names.join(", ")));
     }
 }
 

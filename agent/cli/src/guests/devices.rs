@@ -201,11 +201,11 @@ async fn remove_device(
 }
 
 fn print_devices(devices: &HostDevices, console: &mut Console) -> CliResult {
-    if console.wants_json() {
-        return console.print_json(devices);
-    }
     for problem in &devices.missing {
         console.warn(problem);
+    }
+    if console.wants_json() {
+        return console.print_json(devices);
     }
 
     if devices.named.is_empty() {

@@ -113,15 +113,18 @@ fn find_laggards(status: &FailoverStatus, wanted: LeaseState) -> Vec<String> {
 }
 
 fn print_status(status: &FailoverStatus, console: &mut Console) -> CliResult {
-    if console.wants_json() {
-        return console.print_json(status);
-    }
     if let Some(order) = &status.disarmed {
         let reason = order.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
         console.warn(to_single_line(&format!(
             "{} has disarmed failover{reason}: run `peerage failover arm` when the work is done",
             order.by
         )));
+    }
+    for shortage in &status.shortages {
+        console.warn(to_single_line(&shortage.message()));
+    }
+    if console.wants_json() {
+        return console.print_json(status);
     }
     if status.nodes.is_empty() && status.vms.is_empty() {
         console.print_info(
@@ -145,11 +148,7 @@ fn print_status(status: &FailoverStatus, console: &mut Console) -> CliResult {
     }
 
     console.print_line("")?;
-    print_vms(status, console)?;
-    for shortage in &status.shortages {
-        console.warn(to_single_line(&shortage.message()));
-    }
-    Ok(())
+    print_vms(status, console)
 }
 
 fn print_vms(status: &FailoverStatus, console: &mut Console) -> CliResult {

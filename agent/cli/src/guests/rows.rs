@@ -74,7 +74,7 @@ pub(super) fn format_memory(guest: &Guest) -> String {
 pub(super) fn print_inventory_problems(branches: &[Branch], console: &mut Console) {
     for branch in branches {
         if !branch.known {
-            console.print_info(format_args!(
+            console.warn(format_args!(
                 "the guests of {} are not known: it does not respond, and no other node has a \
                  replica of its inventory",
                 branch.name
@@ -82,7 +82,7 @@ pub(super) fn print_inventory_problems(branches: &[Branch], console: &mut Consol
         }
         let engines = branch.engines.iter().filter(|engine| engine.is_reportable());
         for problem in engines.filter_map(|engine| engine.error_message(&branch.name)) {
-            console.print_info(problem);
+            console.warn(problem);
         }
     }
 }

@@ -18,11 +18,14 @@ pub(super) async fn show_guest(name: &str, client: &Client, console: &mut Consol
     let detail = client.call(&GetGuest { node: node_id, engine, key }).await?;
     let pools = PoolNames::fetch(client).await?;
     let pool = pools.of(&detail.guest);
+    if let Some(problem) = &detail.trouble {
+        console.warn(problem);
+    }
     if console.wants_json() {
         return console.print_json(&WithPool { object: &detail, pool });
     }
 
-    let GuestDetail { guest, path, trouble: problem, effects, events, .. } = &detail;
+    let GuestDetail { guest, path, effects, events, .. } = &detail;
     let mut table = Table::new(&[]);
     let since = guest.since.as_ref().zip(format_time_in_state(guest));
     for (label, value) in [
@@ -53,8 +56,5 @@ pub(super) async fn show_guest(name: &str, client: &Client, console: &mut Consol
         table.add_row(["event", &format!("{} {}", time, event.message)]);
     }
 
-    if let Some(problem) = problem {
-        console.print_info(problem);
-    }
     console.print_table(&table)
 }

@@ -190,11 +190,16 @@ async fn list_snapshots(guest: &str, client: &Client, console: &mut Console) -> 
     let Guest { node_id: node, engine, key, .. } =
         select_guest_at_risk(guest, Risk::Harmless, client).await?;
     let list = client.call(&ListSnapshots { node, engine, key }).await?;
-    if console.wants_json() {
-        return console.print_json(&list);
-    }
     if let Some(why) = &list.unavailable {
         console.warn(why);
+    }
+    for snapshot in &list.snapshots {
+        if let Some(why) = &snapshot.problem {
+            console.warn(format_args!("{}: {why}", snapshot.name));
+        }
+    }
+    if console.wants_json() {
+        return console.print_json(&list);
     }
     if list.snapshots.is_empty() {
         console.print_info(format_args!("{guest} has no snapshots"));
@@ -211,9 +216,6 @@ async fn list_snapshots(guest: &str, client: &Client, console: &mut Console) -> 
             if list.current.as_ref() == Some(&snapshot.name) { "yes" } else { "" },
             &snapshot.description,
         ]);
-        if let Some(why) = &snapshot.problem {
-            console.warn(format_args!("{}: {why}", snapshot.name));
-        }
     }
     console.print_table(&table)
 }

@@ -81,7 +81,7 @@ async fn print_log<O: Operation<Answer = JsonResponse<LogPage>>>(
     let mut is_waiting = false;
     loop {
         if let Some(note) = page.note.take() {
-            console.print_info(note);
+            console.warn(note);
         }
         let is_burst = page.lines.len() >= BURST_LINES;
         for line in page.lines.drain(..) {
@@ -110,7 +110,7 @@ async fn print_log<O: Operation<Answer = JsonResponse<LogPage>>>(
             }
             Err(error) if is_transient(&error) || error.code == ErrorCode::NodeUnreachable => {
                 if !is_waiting {
-                    console.print_info(format_args!("{}; still trying", error.message));
+                    console.warn(format_args!("{}; still trying", error.message));
                 }
                 is_waiting = true;
             }

@@ -151,7 +151,7 @@ impl Console {
         Ok(())
     }
 
-    /// Prints a message to stderr, unless `--json` was given.
+    /// Prints a message to stderr, unless `--json` was given. A warning needs [`warn`](Self::warn).
     pub(crate) fn print_info(&mut self, text: impl Display) {
         if !self.json {
             // A closed stderr must not fail the command: stdout may still be read.

@@ -20,20 +20,20 @@ pub(super) async fn roll_back_settings(
     if console.wants_json() {
         console.print_json(&outcome)?;
     } else {
-        let RollbackOutcome { documents, lost, dry_run, .. } = &outcome;
+        let RollbackOutcome { documents, dry_run, .. } = &outcome;
         for document in documents {
             console.print_info(to_single_line(&describe_revert(document)));
-        }
-        for LostField { path, field } in lost {
-            console.print_info(to_single_line(&format!(
-                "{path}: {field} is unchanged: its value at that time is no longer stored"
-            )));
         }
         let all = format_count(documents.len() as u64, "document");
         console.print_info(match dry_run {
             true => format!("{all} would be rolled back; nothing was written"),
             false => format!("{all} rolled back"),
         });
+    }
+    for LostField { path, field } in &outcome.lost {
+        console.warn(to_single_line(&format!(
+            "{path}: {field} is unchanged: its value at that time is no longer stored"
+        )));
     }
     if outcome.dry_run {
         return Ok(());

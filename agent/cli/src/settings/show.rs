@@ -89,6 +89,16 @@ pub(super) async fn list_documents(
     };
     let source = client_for_backup_or_agent(args.backup, client, console)?;
     let documents = console.with_progress("asking", source.call(&request)).await?;
+    for document in &documents {
+        warn_of_schema_violations(&document.path, &document.faults, console);
+        if !document.lost.is_empty() {
+            let fields = document.lost.join(", ");
+            console.warn(to_single_line(&format!(
+                "{}: the values of {fields} at that time are no longer stored",
+                document.path
+            )));
+        }
+    }
     if console.wants_json() {
         return console.print_json(&documents);
     }
@@ -98,14 +108,6 @@ pub(super) async fn list_documents(
     for document in &documents {
         console.print_line(&to_single_line(&document.path))?;
         console.print_table(&fields_table(&document.fields, document.meta.as_ref()).indented(2))?;
-        warn_of_schema_violations(&document.path, &document.faults, console);
-        if !document.lost.is_empty() {
-            let fields = document.lost.join(", ");
-            console.warn(to_single_line(&format!(
-                "{}: the values of {fields} at that time are no longer stored",
-                document.path
-            )));
-        }
     }
     Ok(())
 }
@@ -193,24 +195,24 @@ pub(super) async fn print_document(
     if let Some(field) = &args.field {
         return print_field(&document, field, console);
     }
-    if console.wants_json() {
-        console.print_json(&document)?;
-        return check_decrypted(document.unopened.iter());
-    }
-
-    console.print_table(&fields_table(&document.fields, document.meta.as_ref()))?;
     warn_of_schema_violations(&document.path, &document.faults, console);
     if is_current {
         warn_if_approval_pending(&document.path, client, console).await;
     }
     for tried in &document.tried {
         let fields = tried.fields.join(", ");
-        console.print_info(format_args!(
+        console.warn(format_args!(
             "{fields} changed as a trial by {} on {} until {}; to keep it: peerage settings \
              confirm {}",
             tried.actor, tried.writer, tried.until, document.path
         ));
     }
+    if console.wants_json() {
+        console.print_json(&document)?;
+        return check_decrypted(document.unopened.iter());
+    }
+
+    console.print_table(&fields_table(&document.fields, document.meta.as_ref()))?;
     if let Some(fields) = &document.in_force {
         if fields.is_empty() {
             console.print_info("no valid state is known");

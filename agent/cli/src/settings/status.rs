@@ -23,9 +23,10 @@ pub(super) async fn print_apply_status(
     let request = ListApplyStatus { path: args.path };
     let statuses = console.with_progress("querying the nodes", client.call(&request)).await?;
     if console.wants_json() {
-        return console.print_json(&statuses);
+        console.print_json(&statuses)?;
+    } else {
+        console.print_table(&apply_status_table(&statuses))?;
     }
-    console.print_table(&apply_status_table(&statuses))?;
     console.print_info(summarize(&statuses));
     effect::warnings_of(&request.path, &statuses).iter().for_each(|warning| console.warn(warning));
     if let Ok(document) =

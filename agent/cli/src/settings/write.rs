@@ -113,7 +113,7 @@ pub(super) async fn set_fields_on_trial(
     if outcome.changed {
         // Print this before checking replication. A trial that disconnects nodes fails that check,
         // and the user must still learn that it will be reverted.
-        console.print_info(format_args!(
+        console.warn(format_args!(
             "all nodes revert automatically in {lasts}, unless you run: peerage settings confirm \
              {path}"
         ));

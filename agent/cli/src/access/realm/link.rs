@@ -72,7 +72,7 @@ pub(super) async fn link_users(
                     details.user.name
                 ));
                 if details.realm.as_ref().is_some_and(|link| link.tokens_end.is_some()) {
-                    console.print_info("its API tokens and mapped groups need a sign-in first");
+                    console.warn("its API tokens and mapped groups need a sign-in first");
                 }
                 linked.push(details);
             }

@@ -17,6 +17,9 @@ pub(super) async fn find_realm(name: &str, client: &Client) -> Result<RealmDetai
 }
 
 pub(super) fn print_realms(realms: &[RealmDetails], console: &mut Console) -> CliResult {
+    for realm in realms {
+        print_problems(realm, console);
+    }
     if console.wants_json() {
         return console.print_json(&realms);
     }
@@ -40,14 +43,11 @@ pub(super) fn print_realms(realms: &[RealmDetails], console: &mut Console) -> Cl
             realm.options.comment.as_deref().unwrap_or_default(),
         ]);
     }
-    console.print_table(&table)?;
-    for realm in realms {
-        print_problems(realm, console);
-    }
-    Ok(())
+    console.print_table(&table)
 }
 
 pub(super) fn print_realm(realm: &RealmDetails, console: &mut Console) -> CliResult {
+    print_problems(realm, console);
     if console.wants_json() {
         return console.print_json(realm);
     }
@@ -75,9 +75,7 @@ pub(super) fn print_realm(realm: &RealmDetails, console: &mut Console) -> CliRes
         table.add_row(["redirect address", url]);
     }
 
-    console.print_table(&table)?;
-    print_problems(realm, console);
-    Ok(())
+    console.print_table(&table)
 }
 
 pub(super) fn print_problems(realm: &RealmDetails, console: &mut Console) {

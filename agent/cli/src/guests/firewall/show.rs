@@ -28,11 +28,11 @@ pub(super) async fn show(
         Some(Target::DataCenter(guests)) => show_data_center(guests, client, console).await,
         Some(Target::Definition(kind, name)) => {
             let definition = find_definition(kind, &name, client).await?;
-            if console.wants_json() {
-                return console.print_json(&definition);
-            }
             if definition.has_conflict {
                 console.warn(CONFLICT);
+            }
+            if console.wants_json() {
+                return console.print_json(&definition);
             }
             if kind == DefinitionKind::Group {
                 return console.print_table(&rule_table(&definition.rules, None));
@@ -89,11 +89,11 @@ async fn show_data_center(
 ) -> CliResult {
     let mut firewall = client.call(&GetFirewall {}).await?;
     firewall.rules.retain(|listed| is_for(guests.as_ref(), listed));
-    if console.wants_json() {
-        return console.print_json(&firewall);
-    }
     if firewall.has_conflict {
         console.warn(CONFLICT);
+    }
+    if console.wants_json() {
+        return console.print_json(&firewall);
     }
     if firewall.is_redacted {
         console.print_info(
@@ -148,6 +148,9 @@ fn definition_table(definitions: &[Definition]) -> Table {
 }
 
 fn print_guest(firewall: &GuestFirewall, console: &mut Console) -> CliResult {
+    for warning in &firewall.warnings {
+        console.warn(warning);
+    }
     if console.wants_json() {
         return console.print_json(firewall);
     }
@@ -179,9 +182,6 @@ fn print_guest(firewall: &GuestFirewall, console: &mut Console) -> CliResult {
         }
         console.print_line("")?;
         console.print_table(&table)?;
-    }
-    for warning in &firewall.warnings {
-        console.warn(warning);
     }
     Ok(())
 }

@@ -98,7 +98,7 @@ fn print_report(report: &DrainReport, is_plan: bool, console: &mut Console) -> C
     }
     let node = &report.node;
     for engine in &report.unseen {
-        console.print_info(format_args!("guests may still run:  {engine}"));
+        console.warn(format_args!("guests may still run:  {engine}"));
     }
     console.print_info(match &report.maintenance {
         Some(maintenance) => format!("{node} is in maintenance ({})", maintenance.phase.as_str()),

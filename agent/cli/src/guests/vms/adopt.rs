@@ -180,7 +180,7 @@ pub(super) fn require_consent(
         return Ok(());
     }
     for difference in plan.differences.iter().filter(|difference| difference.needs_consent) {
-        console.print_info(difference);
+        console.warn(difference);
     }
     confirmation.require(risk, console)
 }

@@ -23,6 +23,7 @@ pub(super) async fn show_hardware(name: &str, client: &Client, console: &mut Con
     let (node, uuid) = select_vm_at_risk(&name, Risk::Harmless, client).await?;
     let vm = client.call(&GetVm { node, uuid }).await?;
     if console.wants_json() {
+        print_warnings(&vm, console);
         return console.print_json(&vm);
     }
     let node_name = name.split('/').next().unwrap_or_default();
@@ -168,7 +169,7 @@ fn add_remarks(table: &mut Table, vm: &VmDetails) {
 
 pub(super) fn print_warnings(vm: &VmDetails, console: &mut Console) {
     for warning in &vm.warnings {
-        console.print_info(format_args!("warning: {warning}"));
+        console.warn(format_args!("warning: {warning}"));
     }
 }
 

@@ -165,7 +165,7 @@ async fn print_loss(
     client: &Client,
     console: &mut Console,
 ) {
-    console.print_info(format_args!(
+    console.warn(format_args!(
         "the replica on {} is {} old: what {} wrote after {} will be lost",
         replica.node,
         HumanDuration::ms(replica.age_ms),
@@ -173,7 +173,7 @@ async fn print_loss(
         format_time_ms(replica.time_ms)
     ));
     for warning in &vm.warnings {
-        console.print_info(warning);
+        console.warn(warning);
     }
 
     // This is only advice, so a failure does not stop the recovery.
@@ -260,6 +260,11 @@ async fn try_permit(
 }
 
 async fn print_list(list: &RecoverableVms, client: &Client, console: &mut Console) -> CliResult {
+    for vm in &list.vms {
+        for warning in &vm.warnings {
+            console.warn(format_args!("{}/{}: {warning}", vm.owner, vm.name));
+        }
+    }
     if console.wants_json() {
         return console.print_json(list);
     }
@@ -295,11 +300,6 @@ async fn print_list(list: &RecoverableVms, client: &Client, console: &mut Consol
         table.add_row(row);
     }
     console.print_table(&table)?;
-    for vm in &list.vms {
-        for warning in &vm.warnings {
-            console.warn(format_args!("{}/{}: {warning}", vm.owner, vm.name));
-        }
-    }
     print_next_steps(list, console);
     if !replica_rows.is_empty() {
         console.print_info(

@@ -117,10 +117,7 @@ pub(crate) async fn run_job_command(
     match command {
         BackupJobCommand::List => {
             let jobs = client.call(&ListBackupJobs {}).await?;
-            if console.wants_json() {
-                return console.print_json(&jobs);
-            }
-            show_jobs(&jobs, client, console).await
+            show_jobs(&jobs, &jobs, client, console).await
         }
         BackupJobCommand::Add(args) => {
             let request = AddBackupJob { job: args.job.clone(), options: args.into_options() };
@@ -153,27 +150,33 @@ fn print_outcome(details: &BackupJobDetails, done: &str, console: &mut Console) 
 }
 
 async fn show_job(details: BackupJobDetails, client: &Client, console: &mut Console) -> CliResult {
-    if console.wants_json() {
-        return console.print_json(&details);
-    }
     if details.stays_on_host {
-        console.print_info(
+        console.warn(
             "a backup on its guest's own host is lost with that host: name two nodes with --on, or an \
              off-site storage with --copy-to",
         );
     }
-    show_jobs(&[details], client, console).await
+    show_jobs(std::slice::from_ref(&details), &details, client, console).await
 }
 
-/// Prints a table of jobs, and warns of each job that has a problem or selects no VM.
-async fn show_jobs(jobs: &[BackupJobDetails], client: &Client, console: &mut Console) -> CliResult {
+/// Prints a table of jobs, or `json`, and warns of each job that has a problem or selects no VM.
+async fn show_jobs(
+    jobs: &[BackupJobDetails],
+    json: &impl serde::Serialize,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     if jobs.is_empty() {
-        console.print_info("there are no backup jobs: `peerage guest backup-job add` adds one");
-        return Ok(());
+        let message = "there are no backup jobs: `peerage guest backup-job add` adds one";
+        return console.print_result(json, message);
     }
 
     // The coverage lists each VM with the IDs of the jobs that select it.
-    let coverage = client.call(&GetBackupCoverage::default()).await?;
+    let coverage = match client.call(&GetBackupCoverage::default()).await {
+        // Only the table and the warnings need it.
+        Err(_) if console.wants_json() => return console.print_json(json),
+        response => response?,
+    };
     let mut table = Table::new(&[
         "JOB",
         "SCHEDULE",
@@ -191,7 +194,7 @@ async fn show_jobs(jobs: &[BackupJobDetails], client: &Client, console: &mut Con
         warn_of_problems(job, vm_count, console);
         add_job_row(&mut table, job, vm_count);
     }
-    console.print_table(&table)
+    if console.wants_json() { console.print_json(json) } else { console.print_table(&table) }
 }
 
 fn warn_of_problems(job: &BackupJobDetails, vm_count: usize, console: &mut Console) {
