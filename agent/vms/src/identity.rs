@@ -82,6 +82,20 @@ impl Vms {
         })
     }
 
+    /// Tags a new guest of this node. The handler has checked the tags.
+    pub(super) async fn add_tags(&self, vm: &VmId, tags: Vec<String>) -> Result<(), ApiError> {
+        let Some(membership) = self.0.node.membership() else { return Ok(()) };
+        let me = membership.me;
+        let guest = guest_key(vm);
+        let decide = move |_: &Replica, views: &Views| {
+            Vec::from_iter(views.labels.tag_edit(&me, Some(&guest), (&tags, &[])).ok().flatten())
+        };
+        commit_edits(&membership, decide).await.map_err(|why| {
+            failed(format!("the guest exists, but cannot be tagged: {why}"))
+                .hint("add the tags with `peerage guest tag`")
+        })
+    }
+
     /// Returns the nodes under which the replica has a migration, a grant, the pool or a tag of a VM.
     pub fn recorded_hosts(&self, vm: &VmId) -> BTreeSet<NodeId> {
         let Some(membership) = self.0.node.membership() else { return BTreeSet::new() };

@@ -36,6 +36,8 @@ pub struct JobExtras {
     pub warnings: Vec<String>,
     /// The pool that a new VM joins.
     pub pool: Option<PoolId>,
+    /// The tags of a new guest.
+    pub tags: Vec<String>,
     /// What the guest that a restore creates gets in the replica.
     pub restoration: Option<Restoration>,
     /// The job's last step.
@@ -103,18 +105,18 @@ impl Vms {
         self,
         mut request: VmRequest,
         context: VmContext,
-        JobExtras { pool, restoration, follow_up, vmid: mut _vmid, .. }: JobExtras,
+        JobExtras { pool, tags, restoration, follow_up, vmid: mut _vmid, .. }: JobExtras,
         user: String,
         job: JobContext,
     ) -> Result<Completion<VmResult>, ApiError> {
         let _cause_guard = expected_change(&request)
             .map(|(id, cause)| self.0.guests.expect_change(guest_key(id), cause));
-        // A VM joins its pool first, so that it does so even if it cannot start.
+        // A VM gets its pool and its tags first, so that it has them even if it cannot start.
         let awaits_identity = restoration.as_ref().is_some_and(Restoration::precedes_start);
         // The rules that select it by its pool or its tags must be in force by then too.
         let awaits_rules = self.is_firewall_in_use().await;
-        let starts_later =
-            (pool.is_some() || awaits_identity || awaits_rules) && request.take_start();
+        let starts_later = (pool.is_some() || !tags.is_empty() || awaits_identity || awaits_rules)
+            && request.take_start();
         if let Some(restoration) = &restoration {
             self.reserve_uuid(restoration, job.id()).await?;
             _vmid = self.keep_vmid(restoration.new_id(), restoration.vmid(), &job).await;
@@ -147,6 +149,9 @@ impl Vms {
             self.finish_restoration(restoration, pool).await?;
         } else if let Some(pool) = pool {
             self.join_pool(&vm.id, pool).await?;
+        }
+        if !tags.is_empty() {
+            self.add_tags(&vm.id, tags).await?;
         }
         if let VmRequest::Clone(source, ..) = &request {
             self.inherit_rules(&vm.id, source, Vec::new()).await?;

@@ -98,7 +98,14 @@ pub(crate) async fn create(mut call: Call) -> Result<Data> {
     }
 
     let accepted = call
-        .run(CreateVm { node: Some(node.id.clone()), name, options, pool, dry_run: false })
+        .run(CreateVm {
+            node: Some(node.id.clone()),
+            name,
+            options,
+            pool,
+            tags: Vec::new(),
+            dry_run: false,
+        })
         .await?;
     let subject = Subject {
         kind: if kind == Kind::Vm { "qmcreate" } else { "vzcreate" }.to_owned(),
@@ -145,6 +152,7 @@ pub(crate) async fn clone(mut call: Call) -> Result<Data> {
             ..CloneOptions::default()
         },
         pool: params.text("pool"),
+        tags: Vec::new(),
         dry_run: false,
     };
     let mut written = call.agent.written_options(&request.uuid).await?;

@@ -91,6 +91,9 @@ pub struct CreateVm {
     /// VMs in only one pool, and not on the node, need not name it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool: Option<String>,
+    /// Its tags. They need the privileges that tagging it would.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tags: Vec<String>,
     /// Whether to only check it, and return the plan.
     #[serde(default)]
     pub dry_run: bool,
@@ -163,6 +166,9 @@ pub struct CloneVm {
     /// not create VMs on the node, the default is the pool of the source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool: Option<String>,
+    /// Its tags. They need the privileges that tagging it would.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tags: Vec<String>,
     /// Whether to only check it, and return the plan.
     #[serde(default)]
     pub dry_run: bool,

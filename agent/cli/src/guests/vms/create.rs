@@ -71,6 +71,9 @@ pub struct CreateArgs {
     /// The pool that it joins
     #[arg(long, add = pool_completer())]
     pool: Option<String>,
+    /// Its tags, separated by commas; can be repeated
+    #[arg(long, value_delimiter = ',')]
+    tag: Vec<String>,
     /// Start it whenever its host boots
     #[arg(long)]
     onboot: bool,
@@ -122,6 +125,9 @@ pub struct CloneArgs {
     /// The pool that the clone joins
     #[arg(long, add = pool_completer())]
     pool: Option<String>,
+    /// Its tags, separated by commas; can be repeated
+    #[arg(long, value_delimiter = ',')]
+    tag: Vec<String>,
     /// Start it now
     #[arg(long)]
     start: bool,
@@ -194,6 +200,7 @@ pub(super) async fn create_vm(
         name: args.name.name,
         options,
         pool: args.pool,
+        tags: args.tag,
         dry_run: args.job.dry_run,
     };
     let accepted = console.with_progress("checking", client.call(&request)).await?;
@@ -224,7 +231,15 @@ pub(super) async fn clone_vm(args: CloneArgs, client: &Client, console: &mut Con
         cloud_init: args.cloud_init.read(console)?,
         start: args.start || args.ready.wait_ready,
     };
-    let request = CloneVm { node, uuid, name, options, pool: args.pool, dry_run: args.job.dry_run };
+    let request = CloneVm {
+        node,
+        uuid,
+        name,
+        options,
+        pool: args.pool,
+        tags: args.tag,
+        dry_run: args.job.dry_run,
+    };
     let accepted = console.with_progress("checking", client.call(&request)).await?;
     let key = first_key(&request.options.cloud_init);
     args.job.follow_until_ready(VmAction::Create, &accepted, args.ready, key, client, console).await

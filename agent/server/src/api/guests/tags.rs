@@ -1,14 +1,14 @@
 //! Handlers for the tags of guests and nodes.
 
-use peerage_access_proto::{Caller, Privilege, Resource, decide, forwarded_label};
+use peerage_access_proto::{Caller, Pool, Privilege, Resource, decide, forwarded_label};
 use peerage_api::guests::{TagGuest, TagNode, Tagged};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_inventory::imports::pve_origins::VMID_TAG_PREFIX;
-use peerage_inventory::{GuestKey, TagRules};
-use peerage_types::id::NodeId;
+use peerage_inventory::{GuestKey, Labels, TagRules};
+use peerage_types::id::{NodeId, PoolId};
 
 use crate::api::Agent;
-use crate::api::failure::{bad_request, refused_error};
+use crate::api::failure::{bad_request, read_replica, refused_error, require_membership};
 
 impl Agent {
     pub(in crate::api) async fn tag_node(
@@ -54,6 +54,45 @@ impl Agent {
         Ok(Tagged { name: format!("{}/{guest}", self.node_name(&id)), tags })
     }
 
+    /// Checks the tags of a guest that does not exist yet, as tagging it in its pool would.
+    pub(super) async fn authorize_new_tags(
+        &self,
+        caller: &Caller,
+        guest: Resource<'_>,
+        pool: Option<PoolId>,
+        tags: &[String],
+    ) -> ApiResult<()> {
+        if tags.is_empty() {
+            return Ok(());
+        }
+        Labels::default().tag_edit(&self.node.id(), None, (tags, &[])).map_err(bad_request)?;
+
+        let visibility = self.visibility_filter(caller);
+        let modify = Privilege::NodeModify;
+        let pool_path =
+            pool.and_then(|id| visibility.policy.access.pools().get(&id)).map(Pool::path);
+        if let Some(path) = &pool_path {
+            visibility.check_not_denied(modify.on(Resource::Path(path)))?;
+        }
+        if pool_path.is_some_and(|path| visibility.is_allowed(modify.on(Resource::Path(&path)))) {
+            visibility.check_not_denied(modify.on(guest))?;
+        } else {
+            visibility.authorize(modify.on(guest))?;
+        }
+        if visibility.is_allowed(Privilege::DataCenterModify.on(Resource::Root)) {
+            return Ok(());
+        }
+
+        let membership = require_membership(&self.node)?;
+        let labels = membership.labels();
+        let rules =
+            read_replica(&membership, move |replica| TagRules::of(replica, &labels)).await?;
+        match tags.iter().find(|tag| rules.is_reserved(tag)) {
+            Some(tag) => Err(reserved_tag_error(tag)),
+            None => Ok(()),
+        }
+    }
+
     pub(in crate::api) fn node_name(&self, node: &NodeId) -> String {
         self.sign_in.rights().policy().roster.name_of(node)
     }
@@ -95,18 +134,20 @@ impl Agent {
             let rules = TagRules::of(replica, &views.labels);
             let mut changed = add.iter().chain(&remove);
             if !may_use_reserved && let Some(tag) = changed.find(|tag| rules.is_reserved(tag)) {
-                let message = format!(
-                    "adding or removing the tag {tag} requires the privilege dc.modify on /"
-                );
-                let hint = if tag.starts_with(VMID_TAG_PREFIX) {
-                    "the backup jobs from Proxmox VE select their VMs by this tag"
-                } else {
-                    "a firewall rule names it, or `registered-tags` or `user-tag-access` in `options` reserves it"
-                };
-                return Err(ApiError::new(ErrorCode::Forbidden, message).hint(hint));
+                return Err(reserved_tag_error(tag));
             }
             Ok(edits)
         })
         .await
     }
+}
+
+fn reserved_tag_error(tag: &str) -> ApiError {
+    let message = format!("adding or removing the tag {tag} requires the privilege dc.modify on /");
+    let hint = if tag.starts_with(VMID_TAG_PREFIX) {
+        "the backup jobs from Proxmox VE select their VMs by this tag"
+    } else {
+        "a firewall rule names it, or `registered-tags` or `user-tag-access` in `options` reserves it"
+    };
+    ApiError::new(ErrorCode::Forbidden, message).hint(hint)
 }

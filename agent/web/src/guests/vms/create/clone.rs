@@ -75,6 +75,7 @@ fn parse_request(page: &VmView, entries: &Entries) -> Result<CloneVm, EntryError
             start: entries.is_on("start"),
         },
         pool: entries.text("pool"),
+        tags: Vec::new(),
         dry_run: entries.step() == Step::Review,
     })
 }

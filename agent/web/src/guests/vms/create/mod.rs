@@ -155,7 +155,14 @@ fn parse_request(view: &View, entries: &Entries) -> Result<CreateVm, EntryError>
         ..hardware
     };
     let dry_run = entries.step() == Step::Review;
-    Ok(CreateVm { node: entries.text("node"), name, options, pool: entries.text("pool"), dry_run })
+    Ok(CreateVm {
+        node: entries.text("node"),
+        name,
+        options,
+        pool: entries.text("pool"),
+        tags: Vec::new(),
+        dry_run,
+    })
 }
 
 /// What a new VM starts with: the image for its disk, and the ISO in its CD drive.

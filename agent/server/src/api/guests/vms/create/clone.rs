@@ -5,7 +5,7 @@ use peerage_api::ApiResult;
 use peerage_api::guests::vms::{CloneOptions, CloneVm, ImageRef, VmDetails, VmTask};
 use peerage_guest::vm::VmRequest;
 
-use crate::api::guests::vms::new_vm_pool::NewVm;
+use crate::api::guests::vms::new_vm_pool::{NewVm, any_guest};
 use crate::api::guests::vms::planner::{Planner, network_path, storage_path};
 use crate::api::{Agent, Serve, Target};
 
@@ -22,6 +22,8 @@ impl Serve<CloneVm> for Agent {
         let source_node = self.resolve_node_id(&request.node)?.to_string();
         let source_pool = visibility.pool_of_vm(&source_node, request.uuid.as_str());
         let pool = visibility.place_new_vm(new_vm, source_pool)?;
+        self.authorize_new_tags(caller, any_guest(&request.node, kind), pool, &request.tags)
+            .await?;
         if let Some(node) = &request.options.target {
             // An empty name means "no pool", whereas `None` would let a default be chosen.
             let same_pool = pool.map(|id| id.to_string()).unwrap_or_default();
@@ -42,7 +44,7 @@ impl Serve<CloneVm> for Agent {
             return self.ask(caller, other, &request).await;
         }
 
-        let CloneVm { node, uuid, name, mut options, pool: named_pool, dry_run } = request;
+        let CloneVm { node, uuid, name, mut options, pool: named_pool, tags, dry_run } = request;
         let vmid = options.vmid.take();
         let source = self.read_local_vm(caller, &uuid).await?;
         // The planner waits briefly for these networks and storages, if they are being set up.
@@ -51,6 +53,7 @@ impl Serve<CloneVm> for Agent {
         paths.extend(options.storage.as_deref().map(storage_path));
         let mut planner = Planner::for_vm(self, caller, &source, paths).await?;
         planner.join_pool(pool);
+        planner.tags = tags;
 
         let follow_up = match target {
             Some(target) => {

@@ -48,6 +48,7 @@ impl Agent {
         let kind = request.options.kind();
         let new_vm = NewVm { kind, node, pool: request.pool.as_deref(), starts };
         let pool = self.visibility_filter(caller).place_new_vm(new_vm, None)?;
+        self.authorize_new_tags(caller, any_guest(node, kind), pool, &request.tags).await?;
         let has_mounts =
             request.options.container.as_ref().is_some_and(|options| !options.mounts.is_empty());
         if has_mounts || !request.options.devices.is_empty() {
@@ -59,7 +60,7 @@ impl Agent {
             return self.ask(caller, other, &request).await;
         }
 
-        let CreateVm { name, mut options, dry_run, .. } = request;
+        let CreateVm { name, mut options, tags, dry_run, .. } = request;
         let vmid = options.vmid.take();
         if options.disks.is_empty() && (!options.diskless || options.image.is_some()) {
             options.disks.push(DiskOptions::default());
@@ -67,6 +68,7 @@ impl Agent {
         let mut planner = Planner::new(self, caller, &used_paths(&options)).await?;
         planner.set_kind(kind);
         planner.join_pool(pool);
+        planner.tags = tags;
         resolve_devices(&mut planner, &mut options).await?;
         name_default_user(&mut options);
 

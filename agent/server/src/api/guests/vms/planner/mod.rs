@@ -55,6 +55,8 @@ pub(super) struct Planner<'a> {
     fetches: Vec<ImageFetch>,
     /// The pool that a new VM joins.
     pool: Option<PoolId>,
+    /// The tags of a new guest.
+    pub(super) tags: Vec<String>,
     /// The VMID of a new guest, if the request names one.
     vmid: Option<VmidReservation>,
     /// What the guest that a restore creates gets in the replica.
@@ -95,6 +97,7 @@ impl<'a> Planner<'a> {
             offer: OnceCell::new(),
             fetches: Vec::new(),
             pool: None,
+            tags: Vec::new(),
             vmid: None,
             restoration: None,
             notes: Vec::new(),
@@ -417,7 +420,16 @@ impl<'a> Planner<'a> {
         follow_up: Option<FollowUp>,
     ) -> VmTask {
         let Self {
-            agent, mut context, notes, mut warnings, fetches, pool, restoration, vmid, ..
+            agent,
+            mut context,
+            notes,
+            mut warnings,
+            fetches,
+            pool,
+            tags,
+            restoration,
+            vmid,
+            ..
         } = self;
         let cards = connected_cards(&request, &plan);
         if !cards.is_empty() {
@@ -437,7 +449,7 @@ impl<'a> Planner<'a> {
             None
         } else {
             let fetch = |job| agent.clone().fetch_images(fetches, job);
-            let extras = JobExtras { warnings, pool, restoration, follow_up, vmid };
+            let extras = JobExtras { warnings, pool, tags, restoration, follow_up, vmid };
             Some(agent.vms.start_job_after(fetch, request, context, &plan, &user, extras).await)
         };
         VmTask { node, task, plan, notes }
