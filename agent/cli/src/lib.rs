@@ -108,7 +108,7 @@ pub enum Command {
     Agent(AgentArgs),
     /// Create a cluster on this node
     Create(cluster::create::CreateArgs),
-    /// Print Join Information for another node
+    /// Print Join Information, which admits one node unless you give --uses
     Invite(cluster::invite::InviteArgs),
     /// Join a cluster with its Join Information
     Join(cluster::join::JoinArgs),

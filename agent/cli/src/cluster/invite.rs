@@ -145,6 +145,9 @@ pub(crate) async fn create_invitation(
              other users can see",
         );
     }
+    if invite.uses == Some(1) {
+        console.print_info("it admits one node; for more, use `peerage invite --uses N`");
+    }
     if let Some(password) = &invite.password {
         console.print_info(format_args!("it will ask for this password: {password}"));
     }

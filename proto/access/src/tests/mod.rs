@@ -195,6 +195,31 @@ fn full_scope_token_cannot_escalate() {
 }
 
 #[test]
+fn administrator_token_is_told_why_it_lacks_a_newer_privilege() {
+    let mut side = side_with_admin_alice();
+    let token = ApiToken::new(TokenId([3; 16]), [0; 24]);
+    let scopes = [Scope::Role(BuiltInRole::Administrator.reference(), side.resource_path("/"))];
+    let edit = Token::create_edit("ci", ALICE, &token, &scopes, None, &audit_stamp());
+    side.write_edit(Subject::Token(token.id).path(), edit);
+    let policy = policy_of(&side);
+    let by = AuthMethod::Token(token.id);
+    let caller = Caller::User(User { id: ALICE, name: "alice".into(), by });
+
+    for (privilege, way_out) in [
+        (Privilege::GuestCreate, "--role VmAdministrator --path /`"),
+        (Privilege::NodeShell, "`peerage role add ROLE node.shell`"),
+    ] {
+        let Decision::Refused(refusal) = decide(&policy, &caller, privilege.on(Resource::Root))
+        else {
+            panic!("the token has {}", privilege.name());
+        };
+        let hint = refusal.hint();
+        assert!(hint.contains("an upgrade widens no token") && hint.contains(way_out), "{hint}");
+        assert!(!hint.contains("--scope Administrator"), "{hint}");
+    }
+}
+
+#[test]
 fn node_rules_transfer_to_its_replacement() {
     let mut side = side_with_admin_alice();
     let old = side.add_member(7, "pve-7");

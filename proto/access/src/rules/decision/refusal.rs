@@ -140,27 +140,32 @@ impl Refusal<'_> {
 
     fn hint_for_token(&self, token: &Token) -> String {
         let Policy { access, roster, .. } = self.policy;
-        match self.privilege {
-            Privilege::SecretsAudit => {
-                "create a token with `--scope secrets`, in addition to the other scopes".to_owned()
-            }
-            Privilege::GuestConsole | Privilege::NodeShell => format!(
-                "a token has {} only through a custom role: create one with `peerage role add`, \
-                 and a token with `--scope ROLE@PATH`",
-                self.privilege.name()
-            ),
-            _ => {
-                let path = self.path_to_grant().unwrap_or_else(ResourcePath::root);
-                let on = access.format_resource_path(&path, roster);
-                format!(
-                    "create a token with `--scope {}@{on}`, or ask {} to extend this one: \
-                     `peerage grant add --to token:{} ...`",
-                    self.smallest_role().unwrap_or_default(),
-                    self.format_grantors(&path),
-                    access.name_of_token(&token.id)
-                )
-            }
+        if self.privilege == Privilege::SecretsAudit {
+            return "create a token with `--scope secrets`, in addition to the other scopes"
+                .to_owned();
         }
+
+        let privilege = self.privilege.name();
+        let path = self.path_to_grant().unwrap_or_else(ResourcePath::root);
+        let on = access.format_resource_path(&path, roster);
+        let grantors = self.format_grantors(&path);
+        let name = access.name_of_token(&token.id);
+        let mut parts = Vec::new();
+        if self.privilege.is_opt_in() {
+            parts.push(format!(
+                "the scopes all and Administrator@PATH leave out newer privileges such as \
+                 {privilege}, so that an upgrade widens no token"
+            ));
+        }
+        let role = self.smallest_role().unwrap_or_else(|| {
+            parts.push(format!("first add a role with `peerage role add ROLE {privilege}`"));
+            "ROLE".to_owned()
+        });
+        parts.push(format!(
+            "create a token with `--scope {role}@{on}`, or ask {grantors} to extend this one: \
+             `peerage grant add --to token:{name} --role {role} --path {on}`"
+        ));
+        parts.join("; ")
     }
 
     fn hint_for_inactive_account(&self) -> String {
@@ -220,8 +225,12 @@ impl Refusal<'_> {
         let access = &self.policy.access;
         let built_in = BuiltInRole::ALL.iter().map(|role| role.reference());
         let custom = access.custom_roles().map(|role| RoleRef::Custom(role.id));
+        // Administrator gives a token no opt-in privilege.
+        let needs_other_role =
+            matches!(self.cause, DenyReason::Scope(_)) && self.privilege.is_opt_in();
         let smallest = built_in
             .chain(custom)
+            .filter(|role| !needs_other_role || *role != BuiltInRole::Administrator.reference())
             .filter(|role| access.granted_by(role).contains(self.privilege))
             .min_by_key(|role| {
                 let granted = access.granted_by(role);
