@@ -47,6 +47,8 @@ pub(super) struct HostState {
     pub(super) libvirt_error: Option<&'static str>,
     /// Why a migration from this host fails. The mock's worker does not wait for the target's.
     pub(super) migration_error: Option<&'static str>,
+    /// What each job warns of.
+    pub(super) warning: Option<&'static str>,
     pub(super) free_gib: u64,
     pub(super) images: Vec<&'static str>,
     pub(super) problems: Vec<&'static str>,
@@ -139,6 +141,10 @@ async fn run_worker(mut socket: UnixStream, input: Value, state: Shared) -> io::
     state.lock().unwrap().workers.push(input.clone());
     send(&mut socket, json!({"progress": [1, 4]})).await?;
     send(&mut socket, json!({"output": "copying disk0"})).await?;
+    let warning = state.lock().unwrap().warning;
+    if let Some(warning) = warning.filter(|_| is_job) {
+        send(&mut socket, json!({"output": format!("warning: {warning}")})).await?;
+    }
     let result = match mode {
         WorkerMode::Hang => std::future::pending().await,
         WorkerMode::AwaitCancellation if is_job => {

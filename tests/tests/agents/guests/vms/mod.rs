@@ -1,6 +1,7 @@
 //! The agents' side of managed VMs, with mock workers. `system::hosts::vms` has the real ones.
 
 mod backups;
+mod command_line;
 mod dead_host;
 mod first_day;
 mod hardware;
