@@ -17,6 +17,7 @@ use crate::page::{render_field, try_page, with_error_status, with_inline_code};
 use crate::settings::trial::TRY_SECONDS;
 use crate::view::View;
 use crate::widgets::input::bad_request;
+use crate::widgets::merge::{clash_error, is_same_text};
 
 pub(crate) const PATH: &str = "/links";
 
@@ -25,6 +26,8 @@ pub(crate) const PATH: &str = "/links";
 pub(crate) struct LinksForm {
     /// The node's addresses, one per line.
     links: String,
+    /// The addresses when the form was opened.
+    was: Option<String>,
     /// The button that was pressed.
     what: LinksAction,
 }
@@ -58,6 +61,12 @@ async fn apply_form(view: &View, submitted: &LinksForm) -> ApiResult<Links> {
         LinksAction::Set => None,
     };
     let current_links = view.call(GetLinks {}).await?;
+    let current = format_links(&current_links);
+    if submitted.was.as_ref().is_some_and(|was| !is_same_text(was, &current))
+        && !is_same_text(&submitted.links, &current)
+    {
+        return Err(clash_error(view.messages(), &current));
+    }
     let links = parse_links(&submitted.links, &current_links)?;
     view.call(SetLinks { links, try_for }).await
 }
@@ -116,7 +125,8 @@ async fn render_links_page(view: &View, rejected: Option<(&str, &ApiError)>) -> 
                     section.panel { div.body { pre { (format_links(&links)) } (why) } }
                 }
                 None => {
-                    form.panel method="post" action=(PATH) {
+                    form.panel data-whole method="post" action=(PATH) {
+                        input type="hidden" name="was" value=(format_links(&links));
                         div.body {
                             p { (if links.source == "set" { labels.links_set } else { labels.links_found }) }
                             (render_field("links", labels.links, labels.links_help, &html! {

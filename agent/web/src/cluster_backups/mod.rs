@@ -42,8 +42,8 @@ pub(super) fn routes() -> Router<Agent> {
         .route(schedule::PATH, get(show_configuration).post(save_schedule))
 }
 
-async fn save_schedule(view: View, Form(form): Form<ScheduleForm>) -> Response {
-    let Err(error) = schedule::save_or_remove(&view, &form).await else {
+async fn save_schedule(view: View, Form(mut form): Form<ScheduleForm>) -> Response {
+    let Err(error) = schedule::save_or_remove(&view, &mut form).await else {
         return Redirect::to(schedule::PATH).into_response();
     };
     let panels = schedule::render_panels(&view, Some((form, &error))).await;

@@ -11,26 +11,20 @@ use serde::Deserialize;
 use crate::page::render_field;
 use crate::view::View;
 use crate::widgets::input::bad_request;
+use crate::widgets::merge::{Values, merge_current, record_originals, render_originals};
 
 pub(super) const PATH: &str = "/backup-schedule";
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(super) struct ScheduleForm {
-    storage: String,
-    every: String,
-    at: String,
-    keep: String,
-    keep_within: String,
-    passphrase: String,
-    repeated: String,
-    remove: bool,
-}
+#[derive(Deserialize)]
+#[serde(transparent)]
+pub(super) struct ScheduleForm(Values);
 
-pub(super) async fn save_or_remove(view: &View, form: &ScheduleForm) -> ApiResult<()> {
-    if form.remove {
+pub(super) async fn save_or_remove(view: &View, form: &mut ScheduleForm) -> ApiResult<()> {
+    if form.get("remove") == "true" {
         return view.call(RemoveBackupSchedule {}).await.map(drop);
     }
+    let current = to_values(view.call(GetBackupSchedule {}).await?.as_ref());
+    merge_current(view.messages(), &mut form.0, &current, &[])?;
     let saved = view.call(form.to_request()?).await?;
     // An unchanged schedule makes no backup, but a request without fields does.
     if !saved.due {
@@ -39,50 +33,56 @@ pub(super) async fn save_or_remove(view: &View, form: &ScheduleForm) -> ApiResul
     Ok(())
 }
 
+fn to_values(scheduled: Option<&ScheduledBackups>) -> Values {
+    let Some(scheduled) = scheduled else {
+        let proposed = [("every", "1d"), ("at", "02:00"), ("keep", "14")];
+        return proposed.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    };
+    let default_within_s = scheduled.every_s.saturating_mul(scheduled.keep.into());
+    let keep_within = match scheduled.keep_within_s {
+        seconds if seconds == default_within_s => String::new(),
+        seconds => Span::seconds(seconds).to_string(),
+    };
+    let fields = [
+        ("storage", scheduled.storage.clone()),
+        ("every", Span::seconds(scheduled.every_s).to_string()),
+        ("at", scheduled.at.clone()),
+        ("keep", scheduled.keep.to_string()),
+        ("keep_within", keep_within),
+    ];
+    fields.map(|(name, value)| (name.to_owned(), value)).into()
+}
+
 impl ScheduleForm {
     fn of(scheduled: Option<&ScheduledBackups>) -> Self {
-        let Some(scheduled) = scheduled else {
-            return Self {
-                every: "1d".into(),
-                at: "02:00".into(),
-                keep: "14".into(),
-                ..Self::default()
-            };
-        };
-        let default_within_s = scheduled.every_s.saturating_mul(scheduled.keep.into());
-        let keep_within = match scheduled.keep_within_s {
-            seconds if seconds == default_within_s => String::new(),
-            seconds => Span::seconds(seconds).to_string(),
-        };
-        Self {
-            storage: scheduled.storage.clone(),
-            every: Span::seconds(scheduled.every_s).to_string(),
-            at: scheduled.at.clone(),
-            keep: scheduled.keep.to_string(),
-            keep_within,
-            ..Self::default()
-        }
+        let mut values = to_values(scheduled);
+        record_originals(&mut values);
+        Self(values)
+    }
+
+    fn get(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
     }
 
     fn to_request(&self) -> ApiResult<SetBackupSchedule> {
-        if self.passphrase != self.repeated {
+        if self.get("passphrase") != self.get("repeated") {
             return Err(bad_request("the two passphrases differ"));
         }
-        if !self.passphrase.is_empty() {
-            check_passphrase_strength(&self.passphrase)?;
+        if !self.get("passphrase").is_empty() {
+            check_passphrase_strength(self.get("passphrase"))?;
         }
         Ok(SetBackupSchedule {
-            storage: Some(self.storage.clone()),
-            every: Some(self.every.trim().parse::<Span>().map_err(bad_request)?),
-            at: Some(self.at.trim().to_owned()),
+            storage: Some(self.get("storage").to_owned()),
+            every: Some(self.get("every").trim().parse::<Span>().map_err(bad_request)?),
+            at: Some(self.get("at").trim().to_owned()),
             // Text that is no number becomes 0, which the agent rejects with the valid range.
-            keep: Some(self.keep.trim().parse().unwrap_or(0)),
-            keep_within: Some(match self.keep_within.trim() {
+            keep: Some(self.get("keep").trim().parse().unwrap_or(0)),
+            keep_within: Some(match self.get("keep_within").trim() {
                 // Zero stands for the default, which is `keep` intervals.
                 "" => Span::seconds(0),
                 text => text.parse::<Span>().map_err(bad_request)?,
             }),
-            passphrase: Some(self.passphrase.clone()).filter(|text| !text.is_empty()),
+            passphrase: Some(self.get("passphrase").to_owned()).filter(|text| !text.is_empty()),
         })
     }
 }
@@ -154,18 +154,19 @@ async fn render_form(view: &View, form: &ScheduleForm, has_schedule: bool) -> Ma
     let storages = view.visible_documents("storage/").await;
     let select = html! {
         select #storage name="storage" {
-            @for id in storages.iter().filter_map(|storage| storage.path.strip_prefix("storage/")) { option selected[id == form.storage] { (id) } }
+            @for id in storages.iter().filter_map(|storage| storage.path.strip_prefix("storage/")) { option selected[id == form.get("storage")] { (id) } }
         }
     };
     html! {
-        form.panel #schedule method="post" action=(PATH) {
+        form.panel #schedule data-whole method="post" action=(PATH) {
+            (render_originals(&form.0))
             header { h2 { (labels.title) } }
             div.body.fields.two {
                 (render_field("storage", labels.storage, labels.storage_help, &select))
-                (render_field("every", labels.every, labels.every_help, &html! { input #every name="every" value=(form.every) required; }))
-                (render_field("at", labels.at, "", &html! { input #at name="at" value=(form.at) required; }))
-                (render_field("keep", labels.keep, "", &html! { input #keep name="keep" type="number" min="1" value=(form.keep) required; }))
-                (render_field("keep_within", labels.keep_within, labels.keep_within_help, &html! { input #keep_within name="keep_within" value=(form.keep_within); }))
+                (render_field("every", labels.every, labels.every_help, &html! { input #every name="every" value=(form.get("every")) required; }))
+                (render_field("at", labels.at, "", &html! { input #at name="at" value=(form.get("at")) required; }))
+                (render_field("keep", labels.keep, "", &html! { input #keep name="keep" type="number" min="1" value=(form.get("keep")) required; }))
+                (render_field("keep_within", labels.keep_within, labels.keep_within_help, &html! { input #keep_within name="keep_within" value=(form.get("keep_within")); }))
                 (render_field("passphrase", labels.passphrase, labels.passphrase_help, &render_passphrase_input("passphrase", !has_schedule)))
                 (render_field("repeated", labels.repeat, "", &render_passphrase_input("repeated", !has_schedule)))
             }

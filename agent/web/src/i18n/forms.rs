@@ -26,6 +26,12 @@ texts! {
         not_set: "Not set", "未設定";
         choose: "Choose…", "請選擇…";
         add_one_first: "There is none yet. Add one first.", "目前沒有可選的項目，請先新增。";
+        clash:
+            "Someone else has changed this since you opened the form. Open it anew to see that, or save again to replace it.",
+            "您開啟表單後，已有其他人變更此項。請重新開啟以查看，或再次儲存以取代。";
+        clash_with(&str):
+            |value| format!("Someone else has changed this to “{value}” since you opened the form. Save again to replace it."),
+            |value| format!("您開啟表單後，已有其他人將此項變更為「{value}」。再次儲存即可取代。");
         unchanged: "Unchanged", "不變更";
         secret_is_kept: "Leave it empty to keep the stored value.", "留空即保留已儲存的值。";
         rows_replace_secret: "The stored rows are hidden. Entering any row replaces all of them.", "已儲存的內容不會顯示。輸入任何一列都會取代全部內容。";

@@ -8,6 +8,7 @@ pub(crate) mod guest_kind;
 pub(crate) mod input;
 pub(crate) mod layout;
 pub(crate) mod markdown;
+pub(crate) mod merge;
 pub(crate) mod pool_tree;
 pub(crate) mod qr;
 pub(crate) mod setup;

@@ -8,7 +8,8 @@ use peerage_api::access::{
 use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode, Span};
 
 use super::can_i::normalize_path;
-use super::forms::{SubmittedFields, original_field_name};
+use super::concurrent_edits::merge_rights;
+use super::forms::SubmittedFields;
 use super::return_to::PermissionsPage;
 use crate::settings::trial::TRY_SECONDS;
 use crate::view::View;
@@ -39,10 +40,7 @@ pub(super) async fn run_form_action(
             let name = submitted.changed_value("name");
             let comment = submitted.changed_value("comment");
             let role = role.clone();
-            let checked_rights = submitted.all_values_owned("rights");
-            let original_rights = submitted.field_value(&original_field_name("rights"));
-            let has_changed = checked_rights.join(" ") != original_rights;
-            let rights = has_changed.then_some(checked_rights);
+            let rights = merge_rights(view, &role, submitted).await;
             view.call(SetRole { role, name, comment, rights }).await.map(drop)
         }
         _ => run_add_action(view, action, submitted).await,

@@ -11,6 +11,8 @@ use super::return_to::PermissionsPage;
 use crate::page::render_field;
 use crate::view::View;
 use crate::widgets::input::{FieldError, Input, bad_request, non_empty};
+pub(super) use crate::widgets::merge::original_field_name;
+use crate::widgets::merge::{Values, merge_current};
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(transparent)]
@@ -48,6 +50,16 @@ impl SubmittedFields {
         (text != self.field_value(&original_field_name(name))).then(|| text.to_owned())
     }
 
+    /// Merges the fields that `current` names, as [`merge_current`] does.
+    pub(super) fn merge_current(&mut self, view: &View, current: &Values) -> ApiResult<()> {
+        let names = current.keys().flat_map(|name| [name.clone(), original_field_name(name)]);
+        let names = Vec::from_iter(names);
+        let mut form = Values::from_iter(self.0.extract_if(.., |(name, _)| names.contains(name)));
+        let merged = merge_current(view.messages(), &mut form, current, &[]);
+        self.0.extend(form);
+        merged
+    }
+
     /// Parses a field as a duration. Returns `None` if it is empty.
     pub(super) fn parse_duration_field(&self, name: &str) -> ApiResult<Option<Span>> {
         let Some(text) = self.non_empty_value(name) else { return Ok(None) };
@@ -57,11 +69,6 @@ impl SubmittedFields {
     pub(super) fn return_page(&self) -> PermissionsPage {
         PermissionsPage::parse(self.field_value("from"))
     }
-}
-
-/// Returns the name of the hidden field that holds the original value of the field `name`.
-pub(super) fn original_field_name(name: &str) -> String {
-    format!("was-{name}")
 }
 
 pub(super) struct RejectedForm {
@@ -255,7 +262,9 @@ impl<'a> FormRenderer<'a> {
     /// Renders the form, with the error if it was rejected.
     pub(super) fn render_form(&self, fields: &Markup, button: &str) -> Markup {
         html! {
-            form.body method="post" action={ "/permissions/" (self.form_name) } {
+            form.body method="post" action={ "/permissions/" (self.form_name) }
+                data-whole[self.form_name.starts_with("set-")]
+            {
                 (self.return_page.render_hidden_return_field())
                 (FieldError::render_general(self.view, self.error().as_ref()))
                 div.fields.two { (fields) }

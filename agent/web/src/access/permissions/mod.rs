@@ -7,6 +7,7 @@
 mod actions;
 mod can_i;
 mod choices;
+mod concurrent_edits;
 mod forms;
 mod grants;
 mod groups;
@@ -78,10 +79,10 @@ async fn show_role(view: View, Path(id): Path<String>) -> Response {
 async fn handle_form(
     view: View,
     Path(action): Path<String>,
-    Form(submitted): Form<SubmittedFields>,
+    Form(mut submitted): Form<SubmittedFields>,
 ) -> Response {
     let return_page = submitted.return_page();
-    match run_action(&view, &action, &submitted).await {
+    match run_action(&view, &action, &mut submitted).await {
         Ok(response) => response,
         Err(error) if actions::NEEDS_CONFIRMATION.contains(&action.as_str()) => {
             let id = submitted.field_value("id");
@@ -95,7 +96,12 @@ async fn handle_form(
 }
 
 /// Runs the action of a form, and returns the next page.
-async fn run_action(view: &View, action: &str, submitted: &SubmittedFields) -> ApiResult<Response> {
+async fn run_action(
+    view: &View,
+    action: &str,
+    submitted: &mut SubmittedFields,
+) -> ApiResult<Response> {
+    concurrent_edits::merge_form(view, action, submitted).await?;
     if let Some(outcome) = pool_actions::run_form_action(view, action, submitted).await {
         return outcome;
     }

@@ -10,12 +10,16 @@ use super::widgets::entries::{Entries, EntryError};
 use super::widgets::{Widgets, render_warnings};
 use crate::menu::Page;
 use crate::view::View;
+use crate::widgets::merge::FieldSet;
 
 /// The checkbox that confirms the node's warnings.
 pub(super) const ACCEPT: &str = "accept_failover";
 
 const MAX_AGE: &str = "max_replica_age_s";
 const LEASE_STORAGE: &str = "lease_storage";
+
+/// The other fields count only while failover is on.
+pub(super) const FIELDS: FieldSet = &["failover", MAX_AGE, "preferred-*"];
 
 /// How many preferred nodes the form offers, unless the VM has more.
 const PLACES: usize = 3;

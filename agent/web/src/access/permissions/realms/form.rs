@@ -17,11 +17,11 @@ use super::list::{
     FORM_PATH, MANAGE, find_realm, render_realm_layout, render_redirect_urls, type_label,
 };
 use crate::access::origin::Origin;
-use crate::access::permissions::forms::original_field_name;
 use crate::access::permissions::tabs::Tab;
 use crate::page::{render_checkbox, render_field};
 use crate::view::View;
 use crate::widgets::input::{FieldError, Input, bad_request};
+use crate::widgets::merge::{merge_current, original_field_name, record_originals};
 
 /// The options that are checkboxes.
 const FLAGS: [&str; 2] = ["autocreate", "enabled"];
@@ -44,11 +44,6 @@ impl Fields {
         }
         let rule_lines: Vec<_> = rules.iter().map(ToString::to_string).collect();
         fields.insert("rules".into(), rule_lines.join("\n"));
-
-        // Hidden copies of the original values later show what the user has changed.
-        for (name, value) in fields.clone() {
-            fields.insert(original_field_name(&name), value);
-        }
 
         fields.insert("realm".into(), realm.into());
         fields.insert("type".into(), kind.as_str().into());
@@ -92,7 +87,7 @@ impl Fields {
 }
 
 pub(super) async fn show_form(view: View, origin: Origin, Query(query): Query<Fields>) -> Response {
-    let fields = match query.get("realm") {
+    let mut fields = match query.get("realm") {
         "" => {
             Fields::new("", query.kind(), &RealmOptions::default().with_defaults(query.kind()), &[])
         }
@@ -101,19 +96,32 @@ pub(super) async fn show_form(view: View, origin: Origin, Query(query): Query<Fi
             Err(error) => return view.render_error_page(&error),
         },
     };
+    record_originals(&mut fields.0);
     render_form(&view.without_live_updates(), origin, &fields, None)
 }
 
-pub(super) async fn save_realm(view: View, origin: Origin, Form(fields): Form<Fields>) -> Response {
-    match save(&view, &fields).await {
+pub(super) async fn save_realm(
+    view: View,
+    origin: Origin,
+    Form(mut fields): Form<Fields>,
+) -> Response {
+    match save(&view, &mut fields).await {
         Ok(realm) => Redirect::to(&format!("/realms/{}", realm.realm)).into_response(),
         Err(error) => render_form(&view, origin, &fields, Some(&error)),
     }
 }
 
-async fn save(view: &View, fields: &Fields) -> ApiResult<RealmDetails> {
-    let options = fields.changed_options()?;
+async fn save(view: &View, fields: &mut Fields) -> ApiResult<RealmDetails> {
     let old_rules = original_field_name("rules");
+    if !fields.get("realm").is_empty() {
+        let realm = find_realm(view, fields.get("realm")).await?;
+        let Fields(mut current) = Fields::new(fields.get("realm"), realm.kind, &realm.options, &[]);
+        // The rules are added and removed line by line, so they cannot clash.
+        current.insert("rules".into(), fields.get(&old_rules).into());
+        merge_current(view.messages(), &mut fields.0, &current, &[])?;
+    }
+
+    let options = fields.changed_options()?;
     let map = fields.rules_only_in("rules", &old_rules).at_field("map")?;
     let unmap = fields.rules_only_in(&old_rules, "rules")?;
     let secret = match fields.get("secret") {

@@ -23,6 +23,7 @@ use crate::guests::vms::widgets::choices::Choices;
 use crate::guests::vms::widgets::entries::{Entries, EntryError};
 use crate::menu::Page;
 use crate::view::View;
+use crate::widgets::merge::{merge_current, record_originals, render_originals};
 
 /// The path of the form. It edits the job that the parameter `job` names, or else adds a job.
 pub(crate) const PATH: &str = "/backup/job";
@@ -65,7 +66,9 @@ pub(crate) async fn show_form(view: View, Query(query): Query<Entries>) -> Respo
         );
         return view.render_error_page(&ApiError::new(ErrorCode::NotFound, message));
     };
-    load_form(&view, &to_entries(job, &selection::load_vms(&view).await), None).await
+    let mut entries = to_entries(job, &selection::load_vms(&view).await);
+    record_originals(&mut entries.0);
+    load_form(&view, &entries, None).await
 }
 
 /// Returns a storage for backups that outlasts a host, preferably one without disks of guests.
@@ -106,7 +109,7 @@ pub(crate) async fn change_job(view: View, Form(entries): Form<Entries>) -> Resp
     let outcome = match action {
         Action::Run => view.call(RunBackupJob { job }).await,
         Action::Remove => view.call(RemoveBackupJob { job }).await,
-        Action::Save => return save_or_show_form(&view, &entries).await,
+        Action::Save => return save_or_show_form(&view, entries).await,
     };
     match outcome {
         Ok(_) => Redirect::to(Page::Backup.path()).into_response(),
@@ -114,15 +117,24 @@ pub(crate) async fn change_job(view: View, Form(entries): Form<Entries>) -> Resp
     }
 }
 
-async fn save_or_show_form(view: &View, entries: &Entries) -> Response {
-    match save(view, entries).await {
+async fn save_or_show_form(view: &View, mut entries: Entries) -> Response {
+    match save(view, &mut entries).await {
         Ok(_) => Redirect::to(Page::Backup.path()).into_response(),
-        Err(error) => load_form(view, entries, Some(&error)).await,
+        Err(error) => load_form(view, &entries, Some(&error)).await,
     }
 }
 
 /// Changes the job whose ID is in the hidden field `job`. If that field is empty, adds a job.
-async fn save(view: &View, entries: &Entries) -> Result<BackupJobDetails, EntryError> {
+async fn save(view: &View, entries: &mut Entries) -> Result<BackupJobDetails, EntryError> {
+    if let Some(id) = entries.text("job") {
+        let jobs = view.call(ListBackupJobs {}).await?;
+        if let Some(job) = jobs.into_iter().find(|details| details.job == id) {
+            let current = to_entries(job, &selection::load_vms(view).await);
+            let sets = [schedule::FIELDS, selection::FIELDS];
+            merge_current(view.messages(), &mut entries.0, &current.0, &sets)?;
+        }
+    }
+
     let options = parse_options(view, entries)?;
     let saved = match entries.text("job") {
         Some(job) => view.call(SetBackupJob { job, options }).await,
@@ -192,6 +204,7 @@ async fn load_form(view: &View, entries: &Entries, error: Option<&EntryError>) -
         html! {
             form.panel.form #backup-job method="post" action=(PATH) {
                 input type="hidden" name="job" value=(job_id);
+                (render_originals(&entries.0))
                 (render_fields(widgets, &vms, &pools, &zone))
                 div.foot {
                     button.btn.primary { (labels.save) }

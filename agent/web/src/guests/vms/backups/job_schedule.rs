@@ -11,6 +11,9 @@ use crate::guests::vms::widgets::choices::Choices;
 use crate::guests::vms::widgets::entries::{Entries, EntryError};
 use crate::i18n::MessageCatalog;
 use crate::view::View;
+use crate::widgets::merge::FieldSet;
+
+pub(super) const FIELDS: FieldSet = &["repeat", "time", "zone", "schedule"];
 
 const CUSTOM: &str = "custom";
 const UTC: &str = "UTC";

@@ -15,6 +15,10 @@ use crate::guests::vms::widgets::Widgets;
 use crate::guests::vms::widgets::choices::Choices;
 use crate::guests::vms::widgets::entries::{Entries, EntryError};
 use crate::view::View;
+use crate::widgets::merge::FieldSet;
+
+pub(super) const FIELDS: FieldSet =
+    &["selection", "tag", "pool", "target", "exclude", "vm.*", "except.*"];
 
 /// The values of the list `selection`. The stylesheet shows the fields that belong to each.
 const ALL: &str = "all";

@@ -1,5 +1,4 @@
-//! The changes that the Hardware page offers. Each has its own form, so that saving one cannot
-//! undo what somebody else has changed meanwhile.
+//! The changes that the Hardware page offers. Each has its own form.
 //!
 //! [`EditKind`] identifies a form, and provides its labels, its initial values and its parser.
 //! Simple fields, such as memory and cores, need no code here. The tables `VM_FIELDS` and

@@ -3,6 +3,7 @@
 //! [`EditKind`] says which form the URL asks for. A submission starts a job on the VM's node. If it
 //! is rejected, the form is shown again with the user's entries and the error.
 
+mod concurrent_edits;
 mod fields;
 pub(crate) mod hardware;
 mod kind;
@@ -15,6 +16,7 @@ use peerage_access_proto::Privilege;
 use peerage_api::guests::vms::{ChangeVm, VmChanges};
 use peerage_api::{ApiError, ErrorCode};
 
+use self::concurrent_edits::{merge_form, opening_entries};
 use self::fields::render_fields;
 use self::kind::{EditKind, FormLabels};
 use super::failover;
@@ -25,6 +27,7 @@ use super::passthrough::fetch_offers;
 use super::target::VmView;
 use super::widgets::Widgets;
 use super::widgets::entries::{Entries, EntryError, error_to_show, with_rejection_status};
+use crate::widgets::merge::render_originals;
 
 /// The checkbox that confirms the loss of UEFI variables or of a TPM's keys.
 const ACCEPT_LOSS: &str = "accept_loss";
@@ -32,7 +35,7 @@ const ACCEPT_LOSS: &str = "accept_loss";
 pub(super) async fn show_form(page: VmView) -> Response {
     let page = page.without_live_updates();
     match requested_edit(&page) {
-        Ok(kind) => load_form(&page, kind, &kind.current_entries(&page.vm), None).await,
+        Ok(kind) => load_form(&page, kind, &opening_entries(kind, &page.vm), None).await,
         Err(error) => page.view.render_error_page(&error),
     }
 }
@@ -63,6 +66,7 @@ async fn submit(
 ) -> Result<Response, EntryError> {
     let VmView { view, guest, vm } = page;
     entries.reject_and_erase_private_key(view)?;
+    merge_form(view, kind, vm, entries)?;
     let mut with_units = entries.clone();
     if matches!(kind, EditKind::Fields(_) | EditKind::AddDisk) {
         with_units.append_units();
@@ -137,6 +141,7 @@ async fn load_form(
             @if let Some(warnings) = &consequences {
                 (failover::render_consequences(widgets, warnings))
             }
+            (render_originals(&entries.0))
             @if offers_force(entries, error) { (widgets.field("force", labels.force).checkbox()) }
         };
         html! { (checklist) (render_form_element(page, kind, &body, button)) }

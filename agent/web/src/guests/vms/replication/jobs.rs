@@ -16,6 +16,7 @@ use crate::guests::vms::widgets::entries::{Entries, EntryError, with_rejection_s
 use crate::guests::vms::widgets::row_action::RowAction;
 use crate::menu::Page;
 use crate::view::View;
+use crate::widgets::merge::{merge_current, record_originals, render_originals};
 use crate::widgets::table::render_action_table;
 
 /// The path of the form. It edits the job that the parameter `job` names, or else adds a job.
@@ -98,26 +99,39 @@ pub(crate) async fn show_form(view: View) -> Response {
         return view.render_error_page(&ApiError::new(ErrorCode::NotFound, message));
     };
 
+    let mut entries = to_entries(job);
+    record_originals(&mut entries.0);
+    render_form(&view, &entries, None)
+}
+
+fn to_entries(job: &ReplicationJobDetails) -> Entries {
     let mut entries =
         options::to_entries(&job.nodes, job.every_s, job.storage.as_deref(), job.bwlimit);
     entries.set("job", &job.job);
     entries.set("target", &job.target);
     entries.set("exclude", &job.exclude);
-    render_form(&view, &entries, None)
+    entries
 }
 
 /// Saves or removes a job, as the field `do` says.
-pub(crate) async fn change_job(view: View, Form(entries): Form<Entries>) -> Response {
-    match submit(&view, &entries).await {
+pub(crate) async fn change_job(view: View, Form(mut entries): Form<Entries>) -> Response {
+    match submit(&view, &mut entries).await {
         Ok(_) => Redirect::to(Page::Replication.path()).into_response(),
         Err(rejection) if entries.has("do") => view.render_error_page(&rejection.error),
         Err(rejection) => render_form(&view, &entries, Some(&rejection)),
     }
 }
 
-async fn submit(view: &View, entries: &Entries) -> Result<ReplicationJobDetails, EntryError> {
+async fn submit(view: &View, entries: &mut Entries) -> Result<ReplicationJobDetails, EntryError> {
     if let Action::Remove = entries.action(ACTIONS)? {
         return Ok(view.call(RemoveReplicationJob { job: entries.raw("job").to_owned() }).await?);
+    }
+
+    if let Some(id) = entries.text("job") {
+        let jobs = view.call(ListReplicationJobs {}).await?;
+        if let Some(job) = jobs.iter().find(|details| details.job == id) {
+            merge_current(view.messages(), &mut entries.0, &to_entries(job).0, &[])?;
+        }
     }
 
     let if_empty = view.messages().vms.enter_value;
@@ -142,6 +156,7 @@ fn render_form(view: &View, entries: &Entries, error: Option<&EntryError>) -> Re
         html! {
             form.panel.form #replication-job method="post" action=(PATH) {
                 input type="hidden" name="job" value=(job_id);
+                (render_originals(&entries.0))
                 div.body.fields.two {
                     @if job_id.is_empty() {
                         div.wide { (widgets.field("name", messages.vms.name).help(backups.snapshot_name_help).input()) }

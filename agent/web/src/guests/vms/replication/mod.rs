@@ -20,6 +20,7 @@ use super::widgets::row_action::RowAction;
 use crate::guests::guest_view::GuestView;
 use crate::state::guest_url;
 use crate::view::View;
+use crate::widgets::merge::{merge_current, record_originals, render_originals};
 
 const ACTIONS: &[(&str, Action)] = &[("", Action::Save), ("remove", Action::Remove)];
 
@@ -37,19 +38,22 @@ pub(super) async fn show_page(GuestView { view, guest }: GuestView) -> Response 
 
 pub(super) async fn change_policy(
     GuestView { view, guest }: GuestView,
-    Form(entries): Form<Entries>,
+    Form(mut entries): Form<Entries>,
 ) -> Response {
-    match submit(&view, &guest, &entries).await {
+    match submit(&view, &guest, &mut entries).await {
         Ok(()) => Redirect::to(&format!("{}/replication", guest_url(&guest))).into_response(),
         Err(error) => render_page(&view, &guest, entries, Some(&error)).await,
     }
 }
 
-async fn submit(view: &View, guest: &Guest, entries: &Entries) -> Result<(), EntryError> {
+async fn submit(view: &View, guest: &Guest, entries: &mut Entries) -> Result<(), EntryError> {
     let node = guest.node_id.clone();
     let uuid = guest.key.parse::<VmId>().map_err(|why| EntryError::at("uuid", why))?;
     match entries.action(ACTIONS)? {
         Action::Save => {
+            let status = view.call(GetReplication { uuid: Some(uuid.clone()) }).await?;
+            let current = to_entries(status.guests.first());
+            merge_current(view.messages(), &mut entries.0, &current.0, &[])?;
             let options = options::parse(view, entries)?;
             view.call(SetReplication { node, uuid, options }).await?;
         }
@@ -76,12 +80,9 @@ async fn render_page(
     };
     let current = status.guests.first();
     // A rejected form keeps what the user has entered.
-    if !entries.has("every")
-        && let Some(current) = current
-    {
-        let nodes = Vec::from_iter(current.replicas.iter().map(|replica| replica.node.clone()));
-        let storage = current.storage.as_deref();
-        entries = options::to_entries(&nodes, current.every_s, storage, current.bwlimit);
+    if error.is_none() || entries.has("do") {
+        entries = to_entries(current);
+        record_originals(&mut entries.0);
     }
 
     // The form replaces the list of nodes, so the user must be able to see each of them.
@@ -99,6 +100,12 @@ async fn render_page(
     with_rejection_status(error, view.render_guest_layout(guest, &content))
 }
 
+fn to_entries(current: Option<&GuestReplication>) -> Entries {
+    let Some(current) = current else { return Entries::default() };
+    let nodes = Vec::from_iter(current.replicas.iter().map(|replica| replica.node.clone()));
+    options::to_entries(&nodes, current.every_s, current.storage.as_deref(), current.bwlimit)
+}
+
 fn render_form(widgets: &Widgets<'_>, guest: &Guest, current: Option<&GuestReplication>) -> Markup {
     let view = widgets.view;
     let labels = &view.messages().replication;
@@ -113,7 +120,8 @@ fn render_form(widgets: &Widgets<'_>, guest: &Guest, current: Option<&GuestRepli
                     (stop.confirmed("remove", labels.stop, &(labels.stop_means)(&guest.name)))
                 }
             }
-            form.form method="post" action=(view.current_path()) {
+            form.form data-whole method="post" action=(view.current_path()) {
+                (render_originals(&widgets.entries.0))
                 div.body.fields.two {
                     @if let Some(job) = job { p.wide.break { ((labels.by_job)(job)) } }
                     (options::render(widgets, Some(&guest.node_id)))
