@@ -21,7 +21,7 @@ use peerage_types::backoff::Backoff;
 use rand::RngExt;
 use serde::Deserialize;
 use serde_json::Value;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::info;
 
@@ -165,6 +165,10 @@ pub(super) struct Consumer {
     /// Whether anything has changed since the last run.
     due: AtomicBool,
     wakeup: Notify,
+    /// Starts a periodic run early, unless the consumer has failed.
+    early_run: Notify,
+    /// When the last run has ended.
+    last_run: watch::Sender<Instant>,
     status: Mutex<ConsumerStatus>,
 }
 
@@ -210,6 +214,8 @@ impl Consumer {
             debounce,
             due,
             wakeup: Notify::new(),
+            early_run: Notify::new(),
+            last_run: watch::Sender::new(Instant::now()),
             status: Mutex::new(status),
         }
     }
@@ -243,6 +249,20 @@ impl Consumer {
             *status = ConsumerStatus::Pending;
         }
         self.wakeup.notify_one();
+    }
+
+    /// Returns the age of a storage's usage, if it works and reports one.
+    pub(super) fn usage_age(&self) -> Option<Duration> {
+        self.usage()?.used?;
+        matches!(self.status(), ConsumerStatus::Done(_)).then(|| self.last_run.borrow().elapsed())
+    }
+
+    /// Waits for the end of a run, which it starts unless one is in progress.
+    pub(super) async fn run_early(&self) {
+        let mut runs = self.last_run.subscribe();
+        self.early_run.notify_waiters();
+        // The sender lives as long as `self`.
+        let _ = runs.changed().await;
     }
 
     /// Returns the paths of its storage or networks that have not been seen to work or to fail yet.
@@ -352,11 +372,12 @@ impl Consumer {
                 Some(interval) if !matches!(self.status(), ConsumerStatus::Off(_)) => interval,
                 _ => Duration::MAX,
             };
-            // `is_due` is false for a run that only the period or a drift has caused.
+            // `is_due` is false for a run that only the period, a drift or `run_early` has caused.
             let is_due = tokio::select! {
                 biased;
                 waited = timeout(period, self.wait_until_due()) => waited.is_ok(),
                 () = kind.wait_for_drift(context) => false,
+                () = self.early_run.notified() => false,
             };
 
             // The permit comes before the quiet period, so that the group waits for this file.
@@ -409,10 +430,12 @@ impl Consumer {
                         self.due.load(Relaxed) && !matches!(status, ConsumerStatus::Off(_));
                     let status = if is_due_again { ConsumerStatus::Pending } else { status };
                     self.set_status(status, context);
+                    self.last_run.send_replace(Instant::now());
                 }
                 Err(why) => {
                     self.due.store(true, Relaxed);
                     self.set_status(ConsumerStatus::Failed(why.to_string().into()), context);
+                    self.last_run.send_replace(Instant::now());
                     // Retry before the backoff ends if the settings change, since that could fix
                     // the failure.
                     tokio::select! {

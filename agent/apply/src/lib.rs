@@ -51,6 +51,7 @@ use peerage_mesh::Message;
 use peerage_monitor_proto::metrics;
 use peerage_monitor_proto::resources::StorageUsage;
 use peerage_node::node::Node;
+use peerage_storage::WriteObstacle;
 use tokio::sync::{Notify, mpsc, watch};
 
 use self::checkpoint::CheckpointStore;
@@ -287,7 +288,42 @@ impl Programs {
         self.consumers.get(network::NETWORK)?.as_network().map(read)
     }
 
-    /// Returns the state of the storage at `path` on this node, whose name is `node`.
+    /// Measures the storages whose usage is not current.
+    pub async fn refresh_storage_usage(&self) {
+        let mut outdated = Vec::new();
+        for (_, consumer) in self.consumers.storages().unwrap_or_default() {
+            if let Some(age) = consumer.usage_age()
+                && age > storage::LISTED_USAGE_AGE_MAX
+            {
+                outdated.push((age, consumer));
+            }
+        }
+        outdated.sort_by_key(|(age, _)| *age);
+        let oldest = outdated.iter().rev().take(storage::LISTING_PROBES_MAX);
+        let probes = Vec::from_iter(oldest.map(|(_, consumer)| consumer.run_early()));
+        // A slower probe goes on, and the next listing has its result.
+        let _ = tokio::time::timeout(storage::LISTING_WAIT, join_all(probes)).await;
+    }
+
+    /// Like [`storage_status`](Self::storage_status), but the state also says if it cannot be written.
+    pub fn storage_report(&self, path: &str, node: String) -> StorageOnNode {
+        let mut status = self.storage_status(path, node);
+        let usage = self.consumers.get(path).and_then(|consumer| consumer.usage());
+        match usage.and_then(|usage| usage.write_obstacle()) {
+            _ if status.state != StorageState::Active => {}
+            Some(WriteObstacle::Full) => {
+                status.state = StorageState::Full;
+                let remedy = "it is full: free some space, or extend it";
+                status.reason.get_or_insert_with(|| remedy.to_owned());
+            }
+            Some(WriteObstacle::ReadOnly) => status.state = StorageState::ReadOnly,
+            None => {}
+        }
+        status
+    }
+
+    /// Returns the state of the storage at `path` on this node, whose name is `node`. One that is full or
+    /// read-only is active, since its guests still start and its files can be read.
     pub fn storage_status(&self, path: &str, node: String) -> StorageOnNode {
         let mut status = StorageOnNode::new(node, StorageState::Pending, None);
         let Some(consumer) = self.consumers.get(path) else { return status };

@@ -41,6 +41,12 @@ const ACCESS_DENIED_MESSAGE: &str = "mount error(13)";
 /// root process.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(300);
 
+/// A listing probes the storages whose usage is older than this, the oldest first. It starts a limited
+/// number of probes, and waits for a limited time.
+pub(super) const LISTED_USAGE_AGE_MAX: Duration = Duration::from_secs(5);
+pub(super) const LISTING_PROBES_MAX: usize = 16;
+pub(super) const LISTING_WAIT: Duration = Duration::from_secs(1);
+
 /// Interval and timeout of the TCP connections that detect when a server stops or returns.
 const SERVER_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 const SERVER_CHECK_TIMEOUT: Duration = Duration::from_secs(5);

@@ -191,7 +191,7 @@ pub(crate) async fn storage_rows(call: &Call) -> Result<Vec<Value>> {
     for storage in unless_forbidden(call.list(ListStorage {}).await)? {
         let config = configs.get(&storage.id);
         for status in storage.nodes {
-            let is_active = status.state == StorageState::Active;
+            let is_active = status.state.is_readable();
             let space = status.total.zip(status.used);
             rows.push(without_nulls(json!({
                 "id": format!("storage/{}/{}", status.node, storage.id),

@@ -7,4 +7,4 @@ mod word;
 
 pub use mount::{GUEST_UNITS, Layout, MOUNT_SECONDS, MountMatch, MountUnit, Storage};
 pub use restic::{CLUSTER_SNAPSHOT_HOST, ResticInvocation, ResticRepository};
-pub use volume::{Usage, Volume, ceph_key, parse_block_size};
+pub use volume::{Usage, Volume, WriteObstacle, ceph_key, parse_block_size};

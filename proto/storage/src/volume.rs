@@ -7,6 +7,9 @@ use serde_json::Value;
 use super::restic::ResticRepository;
 use super::word::check_word;
 
+/// The limit of [`Usage::reserve`], which is otherwise one percent.
+const RESERVE_BYTES_MAX: u64 = 256 << 20;
+
 /// The size of a storage, as far as its type reports it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
@@ -14,12 +17,37 @@ pub struct Usage {
     pub total: Option<u64>,
     /// The bytes in use.
     pub used: Option<u64>,
+    /// Why it cannot be written, if its sizes may not show that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<WriteObstacle>,
+}
+
+/// Why a storage that answers cannot be written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WriteObstacle {
+    /// It is out of space, of inodes or of metadata.
+    Full,
+    /// It is mounted read-only, or its server denies writes.
+    ReadOnly,
 }
 
 impl Usage {
     /// Creates a usage whose parts are both known.
     pub fn new(total: u64, used: u64) -> Self {
-        Self { total: Some(total), used: Some(used) }
+        Self { total: Some(total), used: Some(used), obstacle: None }
+    }
+
+    /// Returns the bytes that new data leaves free on a file system, for the writes of running VMs.
+    pub fn reserve(capacity: u64) -> u64 {
+        RESERVE_BYTES_MAX.min(capacity / 100)
+    }
+
+    /// Returns why the storage takes no new data. It is full once only its reserve is left.
+    pub fn write_obstacle(&self) -> Option<WriteObstacle> {
+        let (Some(total @ 1..), Some(used)) = (self.total, self.used) else { return self.obstacle };
+        let is_full = total.saturating_sub(used) <= Self::reserve(total);
+        self.obstacle.or(is_full.then_some(WriteObstacle::Full))
     }
 
     /// Parses `vgs --noheadings --units b --nosuffix -o vg_size,vg_free`.

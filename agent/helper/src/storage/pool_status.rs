@@ -3,7 +3,7 @@
 use std::fs;
 
 use peerage_helper_proto::HostResponse;
-use peerage_storage::Usage;
+use peerage_storage::{Usage, WriteObstacle};
 use peerage_types::size::ByteSize;
 
 use super::StorageError;
@@ -27,6 +27,11 @@ pub(crate) struct PoolStatus {
 impl PoolStatus {
     pub(crate) fn of(usage: Usage) -> Self {
         Self { usage, problems: Vec::new(), provisioned: None }
+    }
+
+    fn mark_full(&mut self, problem: String) {
+        self.usage.obstacle = Some(WriteObstacle::Full);
+        self.problems.push(problem);
     }
 
     pub(crate) fn into_response(self) -> HostResponse {
@@ -77,14 +82,14 @@ pub(crate) fn thin_pool_status(report: &str, pool: &str) -> Option<PoolStatus> {
 
         let mut found = PoolStatus::of(Usage::from_lvs(&format!("{size} {data}"))?);
         if health == "out_of_data" || found.usage.used == found.usage.total {
-            found.problems.push(full_problem());
+            found.mark_full(full_problem());
         } else if !health.is_empty() {
             found.problems.push(format!("the pool is degraded ({health}): see `lvs`"));
         }
         if metadata.parse().is_ok_and(|percent: f64| percent >= METADATA_FULL_PERCENT) {
             let problem =
                 "the pool's metadata is full: extend it with `lvextend --poolmetadatasize`";
-            found.problems.push(problem.to_owned());
+            found.mark_full(problem.to_owned());
         }
         status = Some(found);
     }
@@ -124,10 +129,10 @@ pub fn check_zfs_pool(dataset: &str) -> Result<(), StorageError> {
 /// Judges a dataset. `volume_sizes` has a number on each line.
 pub(crate) fn zfs_status(usage: Usage, state: &str, volume_sizes: &str) -> PoolStatus {
     let mut status = PoolStatus::of(usage);
-    if let Usage { total: Some(total), used: Some(used) } = usage
+    if let Usage { total: Some(total), used: Some(used), .. } = usage
         && total - used < total / 100 * FULL_FREE_PERCENT
     {
-        status.problems.push(full_problem());
+        status.mark_full(full_problem());
     }
     if state == "DEGRADED" {
         status.problems.push("the pool is degraded: see `zpool status`".to_owned());
@@ -166,6 +171,15 @@ mod tests {
         assert!(thin_reason("2097152|100.00|10.00|out_of_data").starts_with("the pool is full"));
         assert!(thin_reason("2097152|10.00|97.00|").contains("metadata is full"));
         assert!(thin_reason("2097152|10.00|10.00|partial").contains("degraded (partial)"));
+    }
+
+    #[test]
+    fn thin_pool_without_room_for_metadata_is_full() {
+        let obstacle = |metadata| {
+            let report = format!("  thin||2097152|10.00|{metadata}||twi-aotz--\n");
+            thin_pool_status(&report, "thin").unwrap().usage.write_obstacle()
+        };
+        assert_eq!([obstacle("10.00"), obstacle("97.00")], [None, Some(WriteObstacle::Full)]);
     }
 
     #[test]

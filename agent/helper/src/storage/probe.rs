@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use peerage_monitor_proto::resources::mounts::is_read_only_after_errors;
-use peerage_storage::Usage;
+use peerage_storage::{Usage, WriteObstacle};
 use rustix::fs::{Access, AtFlags, accessat, fstatfs};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
@@ -129,7 +129,13 @@ fn check_storage(
     // As in df(1), space that cannot be written does not count: reserved blocks, and on Btrfs what
     // is allocated to metadata.
     let available = statistics.f_bavail.saturating_mul(block_bytes);
-    let usage = Usage::new(used.saturating_add(available), used);
+    let mut usage = Usage::new(used.saturating_add(available), used);
+    if is_read_only || is_write_denied {
+        usage.obstacle = Some(WriteObstacle::ReadOnly);
+    } else if statistics.f_files > 0 && statistics.f_ffree == 0 && type_name == "dir" {
+        // The counts of inodes that a server reports can be made up.
+        usage.obstacle = Some(WriteObstacle::Full);
+    }
     Ok(ProbeReport { usage, is_read_only, is_write_denied })
 }
 

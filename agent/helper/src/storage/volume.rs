@@ -154,7 +154,7 @@ fn log_in(portal: &str, target: &str) -> Result<Usage, StorageError> {
     let disks = luns.flat_map(|lun| children(&lun.join("block")));
     let sectors: u64 =
         disks.filter_map(|disk| read_line(&disk.join("size")).parse::<u64>().ok()).sum();
-    Ok(Usage { total: Some(sectors * SECTOR_BYTES), used: None })
+    Ok(Usage { total: Some(sectors * SECTOR_BYTES), ..Usage::default() })
 }
 
 fn connect_to_portal(portal: &str) -> io::Result<()> {

@@ -31,7 +31,11 @@ impl Serve<ListStorage> for Agent {
         });
         let mut storages: Vec<StorageStatus> = storages.await?;
         let mut reports = BTreeMap::new();
-        for (from, storage) in self.list_from_members(caller, &ListStorage {}, |_| true).await {
+        let (remote, ()) = tokio::join!(
+            self.list_from_members(caller, &ListStorage {}, |_| true),
+            self.programs.refresh_storage_usage()
+        );
+        for (from, storage) in remote {
             // A member reports only for itself.
             let Ok(name) = from.parse().map(|id| roster.name_of(&id)) else { continue };
             let report = storage.nodes.into_iter().find(|status| status.node == name);
@@ -44,7 +48,7 @@ impl Serve<ListStorage> for Agent {
                 storage.nodes.iter_mut().filter(|status| status.state != StorageState::Disabled)
             {
                 if status.node == own_name {
-                    *status = self.programs.storage_status(&storage.path, own_name.clone());
+                    *status = self.programs.storage_report(&storage.path, own_name.clone());
                 } else if let Some(report) =
                     reports.remove(&(storage.id.clone(), status.node.clone()))
                 {

@@ -32,6 +32,8 @@ texts! {
         add_subnet: "Add Subnet", "新增子網路";
         add_matcher: "Add Matcher", "新增比對規則";
         active: "Active", "已啟用";
+        full: "Full", "已滿";
+        read_only: "Read-only", "唯讀";
         pending: "Pending", "等待中";
         failed: "Failed", "失敗";
         disabled: "Disabled", "已停用";

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::os::fd::AsFd;
 
 use peerage_guest::vm::ByteSize;
+use peerage_storage::Usage;
 use peerage_vm::plan::{Fill, Plan};
 use peerage_vm::spec::{Chain, Disk, StorageDir, VmSpec, Volume};
 use peerage_vm::storage::Allocation;
@@ -13,9 +14,6 @@ use super::files::IfMissing;
 use super::{files, image_files};
 use crate::error::AtPath as _;
 use crate::worker::Worker;
-
-/// One percent of a file system is reserved for the writes of running VMs, up to this limit.
-const RESERVE_MAX: ByteSize = ByteSize::mib(256);
 
 /// The space for an empty sparse disk, and for the copy of the VM's spec that is stored beside it.
 const EMPTY_DISK_SPACE: ByteSize = ByteSize::mib(1);
@@ -31,8 +29,7 @@ pub(crate) fn free_bytes_around(file: impl AsFd, name: &str) -> Result<u64> {
     let usage = rustix::fs::fstatvfs(file).at(name)?;
     let available = usage.f_bavail.saturating_mul(usage.f_frsize);
     let capacity = usage.f_blocks.saturating_mul(usage.f_frsize);
-    let reserve = RESERVE_MAX.0.min(capacity / 100);
-    Ok(available.saturating_sub(reserve))
+    Ok(available.saturating_sub(Usage::reserve(capacity)))
 }
 
 /// Returns how much of a pool's free space may be filled. The rest is for metadata and running VMs.

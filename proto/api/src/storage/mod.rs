@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::{Listed, Method, Operation, Restricted};
 
 /// Lists the storages, with their state on each node that they name. A node that does not respond
-/// within two seconds is listed as `unknown`.
+/// within two seconds is listed as `unknown`. Each node first measures the usage again, and waits up to a
+/// second for that.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ListStorage {}
@@ -54,9 +55,9 @@ pub struct StorageOnNode {
     pub node: String,
     /// The state.
     pub state: StorageState,
-    /// The capacity in bytes, if it is active.
+    /// The capacity in bytes, if it is in effect.
     pub total: Option<u64>,
-    /// The bytes in use, if it is active and its type reports them.
+    /// The bytes in use, if it is in effect and its type reports them.
     pub used: Option<u64>,
     /// Why it is not active, and what to do. For an active storage, what it cannot do, or that it
     /// is full, degraded or overcommitted.
@@ -69,6 +70,10 @@ pub struct StorageOnNode {
 pub enum StorageState {
     /// It is in effect.
     Active,
+    /// It is in effect, but has no room for new data.
+    Full,
+    /// It is in effect, but cannot be written.
+    ReadOnly,
     /// The node is setting it up.
     Pending,
     /// It is not in effect.
@@ -81,10 +86,17 @@ pub enum StorageState {
 }
 
 impl StorageState {
+    /// Returns whether the storage is in effect, so that it can at least be read.
+    pub fn is_readable(self) -> bool {
+        matches!(self, Self::Active | Self::Full | Self::ReadOnly)
+    }
+
     /// Returns its name, as in JSON.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Active => "active",
+            Self::Full => "full",
+            Self::ReadOnly => "read_only",
             Self::Pending => "pending",
             Self::Failed => "failed",
             Self::Disabled => "disabled",

@@ -104,7 +104,7 @@ fn read_only_storage_fails_if_its_content_is_written() {
     }
     let list = || fleet[0].client().get("storage").unwrap();
     until("both are probed", LATER, list, |rows| {
-        [(0, "failed"), (1, "active")].iter().all(|(row, state)| {
+        [(0, "failed"), (1, "read_only")].iter().all(|(row, state)| {
             let status = &rows[row]["nodes"][0];
             status["state"] == *state && status["reason"].to_string().contains("is read-only")
         })

@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 
 use data_encoding::BASE64;
 use peerage_guest::vm::is_ceph_fsid;
-use peerage_storage::{Volume, ceph_key};
+use peerage_storage::{Volume, WriteObstacle, ceph_key};
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
@@ -46,8 +46,9 @@ pub(crate) fn probe(
         }
     }
 
-    let CephPool { usage, mut problems, .. } =
+    let CephPool { mut usage, is_full, mut problems } =
         CephPool::read(&client, pool, data_pool).map_err(to_storage_error)?;
+    usage.obstacle = is_full.then_some(WriteObstacle::Full);
     // Only a request to the pool shows that its OSDs answer.
     let mut provisioned = None;
     match client.query::<Value>(&["rbd", "pool", "stats", &format!("--pool={pool}")]) {

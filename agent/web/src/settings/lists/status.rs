@@ -20,6 +20,8 @@ const POLLED_NODES_MAX: usize = 32;
 pub(super) struct NodeStatus {
     pub(super) node: String,
     state: DocumentState,
+    /// The state of a storage, which tells more.
+    storage_state: Option<StorageState>,
     reason: Option<String>,
     /// The used and the total bytes of a storage.
     pub(super) usage: Option<(u64, u64)>,
@@ -41,6 +43,7 @@ impl Statuses {
                     let nodes = storage.nodes.into_iter().map(|status| NodeStatus {
                         node: status.node,
                         state: to_document_state(&status.state),
+                        storage_state: Some(status.state),
                         reason: status.reason,
                         usage: status.used.zip(status.total),
                     });
@@ -54,6 +57,7 @@ impl Statuses {
                     let nodes = document.nodes.into_iter().map(|status| NodeStatus {
                         node: status.node,
                         state: status.state,
+                        storage_state: None,
                         reason: status.reason,
                         usage: None,
                     });
@@ -86,7 +90,7 @@ impl Statuses {
 
 fn to_document_state(state: &StorageState) -> DocumentState {
     match state {
-        StorageState::Active => DocumentState::Active,
+        _ if state.is_readable() => DocumentState::Active,
         StorageState::Pending => DocumentState::Pending,
         StorageState::Failed => DocumentState::Failed,
         StorageState::Disabled => DocumentState::Disabled,
@@ -99,10 +103,13 @@ impl NodeStatus {
     pub(super) fn severity(&self) -> u8 {
         match self.state {
             DocumentState::Failed => 0,
-            DocumentState::Pending => 1,
-            DocumentState::Active => 3,
-            DocumentState::Disabled | DocumentState::StoredOnly => 4,
-            _ => 2,
+            _ if self.storage_state == Some(StorageState::Full) => 1,
+            _ if self.storage_state == Some(StorageState::ReadOnly) => 2,
+            DocumentState::Pending => 3,
+            DocumentState::Active if self.reason.is_some() => 5,
+            DocumentState::Active => 6,
+            DocumentState::Disabled | DocumentState::StoredOnly => 7,
+            _ => 4,
         }
     }
 
@@ -110,6 +117,9 @@ impl NodeStatus {
     pub(super) fn badge(&self, view: &View) -> (&'static str, &'static str) {
         let labels = &view.messages().lists;
         match self.state {
+            _ if self.storage_state == Some(StorageState::Full) => ("fail", labels.full),
+            _ if self.storage_state == Some(StorageState::ReadOnly) => ("warn", labels.read_only),
+            DocumentState::Active if self.reason.is_some() => ("warn", labels.active),
             DocumentState::Active => ("pass", labels.active),
             DocumentState::Pending => ("due", labels.pending),
             DocumentState::Failed => ("fail", labels.failed),
@@ -137,7 +147,9 @@ pub(super) fn render_status(view: &View, path: &str, nodes: &[NodeStatus]) -> Ma
         return html! { span.s.(class) { (word) } };
     }
     let active = nodes.iter().filter(|status| status.state == DocumentState::Active).count();
-    let worst_count = nodes.iter().filter(|status| status.state == worst.state).count();
+    let worst_count = nodes.iter().filter(|status| status.severity() == worst.severity()).count();
+    let is_unwritable =
+        matches!(worst.storage_state, Some(StorageState::Full | StorageState::ReadOnly));
     let is_open = is_open(view, path);
     let toggle_url =
         view.url_with(&["open", "saved", "undone", "tested"], (!is_open).then_some(("open", path)));
@@ -146,7 +158,7 @@ pub(super) fn render_status(view: &View, path: &str, nodes: &[NodeStatus]) -> Ma
         a.opener href=(toggle_url) aria-expanded=(is_open) data-again[should_poll] {
             span.s.(class) data-mark { ((labels.active_on)(active, nodes.len())) }
         }
-        @if worst.state != DocumentState::Active {
+        @if worst.state != DocumentState::Active || is_unwritable {
             span.sub2 { ((labels.state_on)(word, &worst.node, worst_count - 1)) }
         } @else if let Some(warned) = nodes.iter().find(|status| status.reason.is_some()) {
             @let more = nodes.iter().filter(|status| status.reason.is_some()).count() - 1;
