@@ -3,15 +3,15 @@
 
 use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Redirect, Response};
-use maud::{Markup, html};
-use peerage_access_proto::{Privilege, Resource};
+use maud::html;
 use peerage_api::ApiResult;
-use peerage_api::guests::{DrainNode, DrainReport, Engine, ResumeNode, StepOutcome};
+use peerage_api::guests::{DrainNode, DrainReport, ResumeNode};
 use peerage_api::text::url_encoded;
 use serde::Deserialize;
 
 use super::components::TOPIC;
-use crate::page::{render_checkbox, render_field, render_warning};
+use super::maintenance_choice::{MaintenanceChoice, Treatment};
+use crate::page::{render_field, render_warning};
 use crate::view::View;
 
 /// Whether a plan starts or ends the maintenance of a node.
@@ -25,35 +25,29 @@ enum PlanKind {
 #[serde(default)]
 pub(super) struct MaintenanceForm {
     reason: String,
-    mark_only: bool,
-    migrate: bool,
+    guests: Treatment,
 }
 
 pub(super) async fn show_drain_plan(view: View, Path(node): Path<String>) -> Response {
-    let migrate = view.query_value("migrate").is_some();
-    // Each refresh would check the migrations again.
-    let view = if migrate { view.without_live_updates() } else { view };
-    let request = DrainNode { node: node.clone(), migrate, dry_run: true, ..DrainNode::default() };
-    let plan = view.call(request).await;
-    render_plan_page(&view, &node, PlanKind::Drain, &plan)
+    let choice = MaintenanceChoice::for_drain(&view, &node).await;
+    render_plan_page(view, &node, PlanKind::Drain, &choice)
 }
 
 pub(super) async fn show_resume_plan(view: View, Path(node): Path<String>) -> Response {
-    let request = ResumeNode { node: node.clone(), dry_run: true, ..ResumeNode::default() };
-    let plan = view.call(request).await;
-    render_plan_page(&view, &node, PlanKind::Resume, &plan)
+    let choice = MaintenanceChoice::for_resume(&view, &node).await;
+    render_plan_page(view, &node, PlanKind::Resume, &choice)
 }
 
 pub(super) async fn drain_node(
     view: View,
     Path(node): Path<String>,
-    Form(MaintenanceForm { reason, mark_only, migrate }): Form<MaintenanceForm>,
+    Form(MaintenanceForm { reason, guests }): Form<MaintenanceForm>,
 ) -> Response {
     let request = DrainNode {
         node: node.clone(),
         reason,
-        mark_only,
-        migrate: migrate && !mark_only,
+        mark_only: guests == Treatment::Leave,
+        migrate: guests == Treatment::Migrate,
         detach: true,
         ..DrainNode::default()
     };
@@ -63,12 +57,12 @@ pub(super) async fn drain_node(
 pub(super) async fn resume_node(
     view: View,
     Path(node): Path<String>,
-    Form(MaintenanceForm { mark_only, migrate, .. }): Form<MaintenanceForm>,
+    Form(MaintenanceForm { guests, .. }): Form<MaintenanceForm>,
 ) -> Response {
     let request = ResumeNode {
         node: node.clone(),
-        migrate: migrate && !mark_only,
-        mark_only,
+        migrate: guests == Treatment::Migrate,
+        mark_only: guests == Treatment::Leave,
         detach: true,
         dry_run: false,
     };
@@ -85,11 +79,12 @@ fn redirect_to_node(view: &View, node: &str, answer: &ApiResult<DrainReport>) ->
 /// Renders the plan for draining or resuming a node. If the node is unreachable there is no plan,
 /// and the form can only set or clear the maintenance flag.
 fn render_plan_page(
-    view: &View,
+    view: View,
     node: &str,
     kind: PlanKind,
-    plan: &ApiResult<DrainReport>,
+    choice: &MaintenanceChoice,
 ) -> Response {
+    let view = if choice.is_expensive() { view.without_live_updates() } else { view };
     let member = match view.find_member(node) {
         Ok(member) => member,
         Err(error) => return view.render_error_page(&error),
@@ -100,23 +95,24 @@ fn render_plan_page(
         PlanKind::Resume => ((labels.end_named)(&member.name), labels.end_means),
     };
 
+    let (treatment, plan) = choice.preferred();
+    let reason_input = html! { input #reason name="reason" maxlength="200"; };
     let content = html! {
         header.head { h1 { (title) } }
         div.stack {
-            @if let Err(error) = plan { (view.render_error(error)) }
-            @for engine in plan.iter().flat_map(|plan| &plan.unseen) {
-                (render_warning(html! { p { (view.render_message(engine)) } }))
+            @if let Err(error) = &choice.power { (view.render_error(error)) }
+            @if let Some(plan) = plan {
+                @for engine in &plan.unseen {
+                    (render_warning(html! { p { (view.render_message(engine)) } }))
+                }
+                (view.render_vm_warnings(&plan.vm_warnings))
             }
-            @if let Ok(plan) = plan { (view.render_vm_warnings(&plan.vm_warnings)) }
             form.panel #plan method="post" action=(view.current_url) {
                 div.body {
                     p { (explanation) }
-                    @if plan.as_ref().is_ok_and(|plan| plan.steps.is_empty()) {
-                        p.soft { (labels.no_steps) }
-                    }
+                    (choice.render(&view, treatment, labels.mark_only_help))
+                    @if kind == PlanKind::Drain { (render_field("reason", labels.reason, "", &reason_input)) }
                 }
-                @if let Ok(plan) = plan { (render_steps(view, plan)) }
-                (render_options(view, kind, plan))
                 div.foot {
                     button.btn.primary { (title) }
                     a.btn href={ "/nodes/" (member.id) } { (view.messages().shell.cancel) }
@@ -125,65 +121,4 @@ fn render_plan_page(
         }
     };
     view.page_with_sidebar(&title, TOPIC, Some(&member.id), &content)
-}
-
-fn render_steps(view: &View, plan: &DrainReport) -> Markup {
-    let labels = &view.messages().guests;
-    html! {
-        table.cards {
-            tbody {
-                @for step in &plan.steps {
-                    tr {
-                        td.lead-c { b { (step.name) } " " span.soft { (step.engine) } }
-                        td {
-                            @if step.outcome == StepOutcome::Left {
-                                span.tag { (labels.left_out) }
-                                " "
-                            }
-                            span { (view.render_message(&step.message)) }
-                        }
-                    }
-                }
-            }
-        }
-    }
-}
-
-/// Renders the form's fields. Migration is offered only if the plan has guests that it applies to.
-fn render_options(view: &View, kind: PlanKind, plan: &ApiResult<DrainReport>) -> Markup {
-    let labels = &view.messages().guests;
-    let migration = &view.messages().migration;
-    let is_drain = kind == PlanKind::Drain;
-    let may_migrate = view.is_allowed(Privilege::GuestMigrate.on(Resource::Root));
-    let is_preview = view.query_value("migrate").is_some();
-    let has_migrated = plan.as_ref().is_ok_and(|plan| !plan.migrated.is_empty());
-    let has_vms = plan.as_ref().is_ok_and(has_migratable_guests);
-    let has_no_plan = plan.is_err();
-    let reason_input = html! { input #reason name="reason" maxlength="200"; };
-    html! {
-        div.body {
-            @if is_drain { (render_field("reason", labels.reason, "", &reason_input)) }
-            @if is_drain && may_migrate && has_vms {
-                @let help = migration.evacuate_help;
-                (render_checkbox("migrate", migration.evacuate, help, is_preview))
-                @if !is_preview {
-                    p {
-                        a #preview href={ (view.current_path()) "?migrate=true" } {
-                            (migration.evacuate_preview)
-                        }
-                    }
-                }
-            } @else if may_migrate && has_migrated {
-                @let is_checked = true;
-                (render_checkbox("migrate", migration.bring_back, "", is_checked))
-            }
-            (render_checkbox("mark_only", labels.mark_only, labels.mark_only_help, has_no_plan))
-        }
-    }
-}
-
-fn has_migratable_guests(plan: &DrainReport) -> bool {
-    plan.steps
-        .iter()
-        .any(|step| matches!(step.engine, Engine::Libvirt | Engine::Pve | Engine::Incus))
 }

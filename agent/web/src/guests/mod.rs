@@ -13,6 +13,7 @@ mod host_devices;
 mod list;
 mod load;
 mod maintenance;
+pub(super) mod maintenance_choice;
 mod migrate;
 mod migrations;
 mod node;

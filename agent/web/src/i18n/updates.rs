@@ -29,13 +29,13 @@ texts! {
         nodes: "Nodes", "節點";
         nodes_help: "Names separated by commas, or a target such as tag:web. Leave it empty for all nodes.", "以逗號分隔的名稱，或 tag:web 這類目標。留空表示所有節點。";
         drain: "Drain each node", "清空每個節點";
-        drain_help: "Shuts its guests down first, and starts them afterwards.", "先將客體關機，完成後再啟動。";
+        drain_help: "First shuts down the guests that are not migrated, and starts them afterwards.", "先將未遷移的客體關機，完成後再啟動。";
         reboot_if_needed: "Reboot if needed", "必要時重新開機";
         reboot_help: "A node reboots if its updates require it.", "更新需要時，節點會重新開機。";
         allow_removals: "Allow removals", "允許移除套件";
         allow_removals_help: "Otherwise an upgrade that would remove or replace a package fails.", "否則，會移除或取代套件的升級將會失敗。";
         shutdown: "Shutdown", "關機";
-        drain_first: "Drain the node first", "先清空節點";
+        without_drain: "Those that run go down with the host.", "執行中的客體會隨主機一同關機。";
         reboot_means: "The node is in maintenance until it is back and healthy.", "節點會處於維護狀態，直到恢復連線且狀態正常為止。";
         shutdown_means: "peerage cannot power the host on again. The node is in maintenance until it is back.", "peerage 無法再將此主機開機。節點會處於維護狀態，直到恢復連線為止。";
         force: "Skip unreachable members", "略過無法連線的成員";

@@ -10,6 +10,7 @@ use peerage_api::{ApiError, ErrorCode, Operation as _};
 use serde::Deserialize;
 
 use super::page;
+use crate::guests::maintenance_choice::{MaintenanceChoice, Treatment};
 use crate::menu::Page;
 use crate::page::{render_checkbox, try_page, with_error_status};
 use crate::view::View;
@@ -26,8 +27,7 @@ pub(super) enum PowerAction {
 #[derive(Clone, Copy, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct PowerForm {
-    drain: bool,
-    migrate: bool,
+    guests: Treatment,
     force: bool,
 }
 
@@ -45,7 +45,8 @@ pub(super) async fn show_plan(
     view: View,
     Path((node, action)): Path<(String, PowerAction)>,
 ) -> Response {
-    render_page(&view, &node, action, None).await
+    // Each refresh would check the migrations again.
+    render_page(&view.without_live_updates(), &node, action, None).await
 }
 
 pub(super) async fn start(
@@ -54,7 +55,9 @@ pub(super) async fn start(
     Form(form): Form<PowerForm>,
 ) -> Response {
     let member = try_page!(view, view.find_member(&node));
-    let PowerForm { drain, migrate, force } = form;
+    let PowerForm { guests, force } = form;
+    let drain = guests != Treatment::Leave;
+    let migrate = guests == Treatment::Migrate;
     match view.call(StartRollout { drain, migrate, force, ..request(&member.id, action) }).await {
         Ok(_) => Redirect::to(page::PATH).into_response(),
         Err(error) => render_page(&view, &node, action, Some((form, &error))).await,
@@ -87,6 +90,7 @@ async fn render_page(
     };
     let labels = &view.messages().updates;
     let (submitted, submit_error) = refused.unzip();
+    let choice = MaintenanceChoice::for_drain(view, &member.id).await;
     let (title, explanation) = match action {
         PowerAction::Reboot => ((labels.reboot_named)(&member.name), labels.reboot_means),
         PowerAction::Shutdown => ((labels.shut_down_named)(&member.name), labels.shutdown_means),
@@ -97,13 +101,16 @@ async fn render_page(
             @if let Some(error) = submit_error.or(plan.as_ref().err()).or(obstacle.as_ref()) { (view.render_error(error)) }
             @if let Ok(plan) = &plan {
                 @let notes = Vec::from_iter(plan.steps.iter().map(|step| &step.message).filter(|message| !message.is_empty()));
-                @let should_drain = submitted.map_or(!notes.is_empty(), |form| form.drain);
+                @let treatment = match submitted {
+                    Some(form) => form.guests,
+                    None if notes.is_empty() => Treatment::Leave,
+                    None => choice.preferred().0,
+                };
                 form.panel #plan method="post" action=(view.current_url) {
                     div.body {
                         p { (explanation) }
                         @for note in &notes { p { b.say { (view.render_message(note)) } } }
-                        (render_checkbox("drain", labels.drain_first, labels.drain_help, should_drain))
-                        (render_checkbox("migrate", view.messages().migration.evacuate, view.messages().migration.evacuate_help, submitted.is_some_and(|form| form.migrate)))
+                        (choice.render(view, treatment, labels.without_drain))
                         @if obstacle.is_some() { (render_checkbox("force", labels.force, labels.force_help, false)) }
                     }
                     div.foot {

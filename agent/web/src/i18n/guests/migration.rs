@@ -55,11 +55,9 @@ texts! {
         discard_means(&str):
             |node| format!("The VM is removed from {node}. Its volumes stay on their storages."),
             |node| format!("虛擬機將自 {node} 移除，其磁碟區仍會留在儲存空間中。");
-        evacuate: "Migrate the VMs to other nodes", "將虛擬機遷移至其他節點";
-        evacuate_help: "Only guests that cannot move are shut down.", "只有無法遷移的客體才會關機。";
-        evacuate_preview: "Show where they would go", "查看將遷移至何處";
+        evacuate: "Migrate the guests, and shut down those that cannot move", "遷移客體，無法遷移的則關機";
         evacuate_each: "Migrate the VMs of each node", "遷移每個節點的虛擬機";
         evacuate_each_help: "They keep running on other nodes, and return afterwards. Guests that cannot move are shut down.", "虛擬機會在其他節點持續執行，完成後再遷回。無法遷移的客體會關機。";
-        bring_back: "Bring the migrated VMs back", "遷回已遷出的虛擬機";
+        bring_back: "Bring the migrated guests back, and start the stopped ones", "遷回已遷出的客體，並啟動已停止的客體";
     }
 }

@@ -115,14 +115,15 @@ texts! {
         drain_named(&str): |node| format!("Drain {node}"), |node| format!("讓 {node} 進入維護");
         drain_means:
             "The node is marked as in maintenance, and alerts about it are suppressed. Its guests \
-             are shut down or migrated one at a time, in this order.",
-            "節點會標示為維護中，且不再發出相關警示。其客體會依下列順序逐一停止或遷移。";
+             are handled one at a time, in the order shown.",
+            "節點會標示為維護中，且不再發出相關警示。其客體會依所示順序逐一處理。";
         end: "End the maintenance…", "結束維護…";
         end_named(&str): |node| format!("End the maintenance of {node}"), |node| format!("結束 {node} 的維護");
         end_means:
-            "The guests that the drain stopped are started again, in this order. Maintenance ends \
-             once all of them are running.",
-            "進入維護時停止的客體會依下列順序啟動。全部執行後即結束維護。";
+            "The guests are handled in the order shown. Maintenance ends once that has succeeded.",
+            "客體會依所示順序處理，全部成功後即結束維護。";
+        shut_down_all: "Shut the guests down", "將客體關機";
+        start_stopped: "Start the guests that the drain has stopped", "啟動進入維護時停止的客體";
         no_steps: "No guests are affected.", "不會變更任何客體。";
         reason: "Reason", "原因";
         mark_only: "Leave guests as they are", "不變更客體";
@@ -130,9 +131,9 @@ texts! {
         in_maintenance(&str): |nodes| format!("In maintenance: {nodes}."), |nodes| format!("維護中：{nodes}。");
         maintenance: "Maintenance", "維護中";
         marked: "No guest was stopped.", "未停止任何客體。";
-        draining: "Its guests are being stopped.", "正在停止客體。";
+        draining: "Its guests are being migrated or stopped.", "正在遷移或停止客體。";
         drained: "No guest runs on it.", "其上沒有執行中的客體。";
-        resuming: "Its guests are being started.", "正在啟動客體。";
+        resuming: "Its guests are being started or brought back.", "正在啟動或遷回客體。";
         incomplete:
             "Some guests did not change state, or the operation was interrupted. Drain again, or \
              end the maintenance.",

@@ -64,7 +64,6 @@ fn vm_is_migrated_by_clicking_and_its_links_and_console_follow() {
         );
 
         browser.open_page("/nodes/pve-1/drain");
-        browser.click_text("Show where they would go");
         browser.wait_for_text_within(LATER, "main", "is migrated to pve-2");
         inspect(browser, "drain");
     });
