@@ -48,6 +48,12 @@ impl View {
         }
     }
 
+    /// Returns why nothing can be done with a guest, if its node is down.
+    pub(super) fn offline_reason(&self, guest: &Guest) -> Option<String> {
+        let node = self.permitted_nodes().iter().find(|node| node.id == guest.node_id)?;
+        (node.state == MemberState::Down).then(|| (self.messages().guests.node_is_down)(&node.name))
+    }
+
     /// Renders a state with its icon.
     pub(super) fn render_member_state(&self, state: &MemberState) -> Markup {
         html! { span.s.(member_state_class(state)) data-mark { (self.state_label(state)) } }

@@ -5,6 +5,7 @@
 
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
+use peerage_api::guests::vms::TEMPLATE_STATUS;
 use peerage_api::guests::{
     Action, Guest, PowerGuest, PowerRequirement, PowerTask, Powered, StartPowerTask,
 };
@@ -61,6 +62,9 @@ pub(super) async fn run_power_action(
     let is_harmless = args.dry_run || matches!(action, Action::Start | Action::Resume);
     let risk = if is_harmless { Risk::Harmless } else { Risk::Destructive };
     let mut selection = select_guests(&args.guests, risk, client, console).await?;
+    if selection.is_filter {
+        selection.guests.retain(|guest| guest.engine_state != TEMPLATE_STATUS);
+    }
     // With `--wait-ready`, a VM that already runs is waited for too.
     if selection.is_filter && !ready.wait_ready {
         selection.guests.retain(|guest| may_need_action(guest, action));

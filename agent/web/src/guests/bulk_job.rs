@@ -15,6 +15,7 @@ use super::batch::{self, ActionLabel, JobRequest};
 use super::components::{Rows, Statistics, TOPIC, guest_list_url, render_guest_table};
 use super::migrate::{can_migrate, target_storages};
 use super::selection::{Preview, SelectionForm};
+use super::vms::render_pause_warning;
 use crate::page::{render_checkbox, render_field, with_error_status};
 use crate::state::is_template;
 use crate::view::View;
@@ -71,6 +72,9 @@ impl BulkJob {
         }
         if matches!(self, Self::Snapshot) && is_template(guest) {
             return Some(html! { (view.messages().vms.template) });
+        }
+        if let Some(why) = view.offline_reason(guest) {
+            return Some(html! { (why) });
         }
         let why = view.denial_reason(self.privilege().on(guest.resource()))?;
         Some(html! { span { (view.render_message(&why)) } })
@@ -232,6 +236,7 @@ async fn render_preview(
         div.stack {
             @if let Some(error) = error { (view.render_error(error)) }
             (preview.render_error(view))
+            @if matches!(job, BulkJob::Backup) { (render_pause_warning(view, &preview.chosen)) }
             form.panel.form #bulk-job method="post" action=(BulkJob::PATH) {
                 @if preview.is_ready() {
                     div.body.fields.two { (options) }

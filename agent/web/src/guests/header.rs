@@ -27,7 +27,10 @@ impl View {
         html! {
             header.head #guest-head {
                 (render_title(self, guest))
-                (render_actions(self, guest))
+                @match self.offline_reason(guest) {
+                    Some(why) => (render_disabled_actions(self, guest, &why)),
+                    None => (render_actions(self, guest)),
+                }
             }
             @if let Some(task) = task { (self.render_task_notice(task)) }
         }
@@ -73,6 +76,9 @@ fn render_title(view: &View, guest: &Guest) -> Markup {
                     (labels.on_node)
                     (render_node_link(&guest.node_id, &guest.node))
                 }
+                @if let Some(why) = view.offline_reason(guest) {
+                    li #node-down { span.s.wrap.down { (why) } }
+                }
                 @if let Some(since) = &guest.since {
                     @match view.seconds_since(since) {
                         Some(seconds) if guest.state == State::Running => li {
@@ -98,7 +104,6 @@ fn render_actions(view: &View, guest: &Guest) -> Markup {
             @if is_template(guest) && may_clone(view, guest) {
                 a.btn.primary #clone href={ (url) "/clone" } { (view.messages().vms.clone) }
             }
-            (vms::render_recover_button(view, Some(guest)))
             @if !in_menu.is_empty() {
                 details.pop #power {
                     summary.btn.caret { (Icon::POWER) (view.messages().guest_pages.power) }
@@ -110,6 +115,26 @@ fn render_actions(view: &View, guest: &Guest) -> Markup {
             }
             (vms::render_vm_menu(view, guest))
             @for item in items { (item.render_form(view, guest, &place)) }
+        }
+    }
+}
+
+/// Renders the actions of a guest whose node is down. Only Recover works.
+fn render_disabled_actions(view: &View, guest: &Guest, why: &str) -> Markup {
+    let messages = view.messages();
+    let may_power = view.is_allowed(Privilege::GuestPower.on(guest.resource()));
+    let may_modify = view.is_allowed(Privilege::GuestModify.on(guest.resource()));
+    let buttons = [
+        (messages.guest_pages.power, may_power && !is_template(guest)),
+        (messages.migration.migrate, offers_migration(view, guest)),
+        (messages.shell.more, may_modify && guest.is_manageable()),
+    ];
+    html! {
+        div.acts {
+            (vms::render_recover_button(view, Some(guest)))
+            @for (label, _) in buttons.into_iter().filter(|(_, is_shown)| *is_shown) {
+                button.btn disabled aria-disabled="true" aria-describedby="node-down" title=(why) { (label) }
+            }
         }
     }
 }
@@ -136,6 +161,12 @@ pub(super) async fn show_header(GuestView { mut view, guest }: GuestView) -> Res
 /// Returns the contents of a guest's context menu. The parameter `back` is the page that shows it.
 pub(super) async fn show_context_menu(GuestView { view, guest }: GuestView) -> Response {
     let url = guest_url(&guest);
+    let title = html! { a.break href=(url) { b { (guest.name) } } };
+    if let Some(why) = view.offline_reason(&guest) {
+        let recover = vms::render_recover_button(&view, Some(&guest));
+        return Html(html! { (title) p.soft { (why) } (recover) }.into_string()).into_response();
+    }
+
     let back = view.query_value("back").unwrap_or_else(|| url.clone());
     let place = Placement { id_prefix: "context-", back: &back };
     let items = possible_items(&view, &guest);
@@ -143,7 +174,7 @@ pub(super) async fn show_context_menu(GuestView { view, guest }: GuestView) -> R
     let shortcuts =
         tabs.iter().filter(|(segment, .., is_shown)| *is_shown && SHORTCUT_TABS.contains(segment));
     let menu = html! {
-        a.break href=(url) { b { (guest.name) } }
+        (title)
         @for item in &items { (item.render_button(&view, &place, "")) }
         @for (segment, label, ..) in shortcuts { a href={ (url) "/" (segment) } { (label) } }
         @if offers_migration(&view, &guest) {

@@ -15,7 +15,7 @@ use super::components::{
 use super::power_runner::run_power_action;
 use super::selection::{GUESTS_MAX, Preview, SelectionForm};
 use crate::page::render_validation_error;
-use crate::state::guest_url;
+use crate::state::{guest_url, is_template};
 use crate::view::View;
 use crate::widgets::input::bad_request;
 
@@ -50,6 +50,12 @@ pub(super) async fn preview_or_run_bulk_action(
 fn reason_to_skip(view: &View, action: Action, guest: &Guest) -> Option<Markup> {
     if let Some(why) = view.denial_reason(Privilege::GuestPower.on(guest.resource())) {
         return Some(html! { span { (view.render_message(&why)) } });
+    }
+    if is_template(guest) {
+        return Some(html! { (view.messages().guests.is_template) });
+    }
+    if let Some(why) = view.offline_reason(guest) {
+        return Some(html! { (why) });
     }
     // A stale state does not show whether the action is needed, so the action is tried.
     if guest.age_s.is_some() {

@@ -55,6 +55,9 @@ fn all_items() -> Vec<PowerItem> {
 
 /// Returns the entries that the user can apply to the guest now.
 pub(super) fn possible_items(view: &View, guest: &Guest) -> Vec<PowerItem> {
+    if view.offline_reason(guest).is_some() {
+        return Vec::new();
+    }
     let mut items = all_items();
     items.retain(|item| view.is_allowed(item.privilege().on(guest.resource())));
     items.retain(|item| item.is_possible(guest));

@@ -35,6 +35,7 @@ use peerage_server::api::Agent;
 
 pub(crate) use self::backups::coverage::render_backup_summary;
 pub(crate) use self::backups::overview::render_backup_panels;
+pub(crate) use self::backups::render_pause_warning;
 pub(super) use self::create::import::render_import_button;
 pub(crate) use self::create::{render_container_button, render_create_button};
 pub(super) use self::edit::hardware::render_vm_menu;

@@ -24,6 +24,9 @@ texts! {
         root_uid: "Root's user ID on the host", "root 在主機上的使用者 ID";
         move_means: "The container must be stopped. Its files and snapshots are copied, and the old ones are then deleted.", "容器必須先停止。其檔案與快照會被複製，之後刪除舊的檔案。";
         live_clone: "The container is paused while it is copied, unless its storage has snapshots.", "除非其儲存支援快照，否則容器在複製期間會暫停。";
+        backup_pause(&str):
+            |names| format!("A running container is paused while it is copied, unless its storage has snapshots: {names}."),
+            |names| format!("除非其儲存支援快照，否則執行中的容器在複製期間會暫停：{names}。");
         to_container: "Convert to Container", "轉換為容器";
         to_container_means: "It is a template now. This makes it a container again, which can start.", "目前是範本，轉換後將恢復為可啟動的容器。";
         to_template_means: "A template cannot start, and is only for cloning. The container must be stopped.", "範本無法啟動，只供複製使用。容器必須先停止。";

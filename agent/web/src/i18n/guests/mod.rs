@@ -97,6 +97,10 @@ texts! {
             |count| format!("Guests in the preview that no longer exist and were skipped: {count}."),
             |count| format!("預覽中的 {count} 個客體已不存在或無法得知，因此略過。");
         left_out: "Skipped", "略過";
+        is_template: "It is a template, which never runs.", "這是範本，不會執行。";
+        node_is_down(&str):
+            |node| format!("{node} is offline, so this guest cannot be controlled or changed."),
+            |node| format!("{node} 已離線，因此無法控制或變更此客體。");
         as_wanted: "Already in that state.", "已處於該狀態。";
         outcome: "Result", "結果";
         done: "done", "完成";

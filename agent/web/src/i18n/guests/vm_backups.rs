@@ -46,7 +46,7 @@ texts! {
         force_full: "Full backup", "完整備份";
         force_full_help: "Otherwise it is incremental where that is possible.", "否則會盡可能進行增量備份。";
         no_freeze: "Do not freeze file systems", "不凍結檔案系統";
-        no_freeze_help: "For guests in which a freeze disturbs their own backups, such as SQL Server.", "適用於凍結會干擾其自身備份的客體，例如 SQL Server。";
+        no_freeze_help: "For guests in which a freeze disturbs their own backups, such as SQL Server. Without this, a container is paused while it is copied, unless its storage has snapshots. With it, its files can be inconsistent.", "適用於凍結會干擾其自身備份的客體，例如 SQL Server。若未勾選，除非其儲存支援快照，否則容器在複製期間會暫停；若勾選，其檔案可能不一致。";
         vm: "Guest", "客體";
         node: "Node", "節點";
         node_help: "It gets a backup that is restored as a new guest.", "還原為新的客體時，會建立在此節點。";

@@ -21,14 +21,15 @@ use maud::{Markup, html};
 use peerage_access_proto::Privilege;
 use peerage_api::ApiResult;
 use peerage_api::guests::backups::{BackUpVm, ListVmBackups, VmBackupList};
+use peerage_api::guests::{Guest, Kind, State};
 
 use self::readiness::render_no_storage_warning;
 use self::table::render_list;
 use super::job::follow_job;
 use super::target::VmView;
-use super::widgets::Widgets;
 use super::widgets::choices::Choices;
 use super::widgets::entries::{Entries, EntryError, with_rejection_status};
+use super::widgets::{Widgets, render_warning};
 use crate::view::View;
 use crate::widgets::setup::{Need, notice_for_node};
 
@@ -95,6 +96,7 @@ async fn load_page(page: &VmView, entries: &Entries, error: Option<&EntryError>)
                 (notice)
             } @else if let Ok(list) = &list {
                 @if !list.storages.is_empty() {
+                    (render_pause_warning(view, std::slice::from_ref(guest)))
                     (render_backup_form(widgets, list, &other_nodes))
                 } @else if view.can_modify_setting("storage") {
                     (render_no_storage_warning(view))
@@ -105,6 +107,20 @@ async fn load_page(page: &VmView, entries: &Entries, error: Option<&EntryError>)
     });
     let content = html! { div.stack { (page.if_permitted(Privilege::GuestBackup, panels)) } };
     with_rejection_status(error, view.render_guest_layout(guest, &content))
+}
+
+/// Names those of `guests` that a backup may pause.
+pub(crate) fn render_pause_warning(view: &View, guests: &[Guest]) -> Markup {
+    let mut names = Vec::new();
+    for guest in guests {
+        if guest.kind == Kind::Container && guest.state == State::Running {
+            names.push(guest.name.as_str());
+        }
+    }
+    if names.is_empty() {
+        return Markup::default();
+    }
+    render_warning(&html! { ((view.messages().containers.backup_pause)(&view.list_names(&names))) })
 }
 
 fn other_nodes(view: &View, own_id: &str) -> Vec<String> {
