@@ -3,7 +3,7 @@
 use peerage_settings::SECTIONS;
 use serde_json::json;
 
-use super::pages::FORM;
+use super::pages::{FORM, text_between};
 use crate::tests::agent::Agent;
 
 const CHINESE: &str = "accept-language: zh-TW";
@@ -176,4 +176,26 @@ async fn rejected_user_form_is_refilled_except_for_the_password() {
             && !page.contains("hunter2"),
         "{page}"
     );
+}
+
+#[tokio::test]
+async fn conflicts_are_marked_at_their_values_and_counted_by_field() {
+    let (agent, other) = Agent::start_pair().await;
+    let who = agent.sign_in_as_root().await;
+    agent.run_cli_ok("settings set options max_workers=3 email_from=a@example.org").await;
+    agent.run_cli_ok("settings set metrics/db type=graphite server=a.invalid disable=true").await;
+    agent.inject_conflict(&other, "options", "max_workers", json!(5)).await;
+    agent.inject_conflict(&other, "options", "email_from", json!("b@example.org")).await;
+    agent.inject_conflict(&other, "metrics/db", "server", json!("b.invalid")).await;
+
+    for (url, key) in
+        [("/options", "max_workers"), ("/options", "email_from"), ("METRICS", "metrics/db")]
+    {
+        let page = agent.get_page(url, &who).await.body;
+        let row = text_between(&page, &format!("data-key=\"{key}\""), "</tr>");
+        assert!(row.contains("in conflict"), "{url}: {row}");
+    }
+    assert_eq!(agent.request("GET /api/v1/status", "").await.json()["settings"]["conflicts"], 3);
+    let all = agent.get_page("/settings", &who).await.body;
+    assert!(all.contains("Conflicts<span class=\"n rift\">3<"), "{all}");
 }

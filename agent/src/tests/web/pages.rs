@@ -17,7 +17,7 @@ impl Agent {
 }
 
 /// Returns the text between two markers.
-fn text_between<'a>(text: &'a str, before: &str, after: &str) -> &'a str {
+pub(super) fn text_between<'a>(text: &'a str, before: &str, after: &str) -> &'a str {
     let rest = text.split_once(before).unwrap_or_else(|| panic!("{before:?} is not in {text}")).1;
     rest.split_once(after).unwrap().0
 }

@@ -79,6 +79,7 @@ pub(super) async fn handle_cert_form(
 async fn form_page(view: &View, draft: &Draft) -> FormPage {
     let labels = &view.messages().certs;
     let mut page = FormPage::new(Page::Certs, PATH, CERTS);
+    page.conflicts = view.conflicting_fields(&draft.path()).await;
     let lacking = match draft.type_name {
         _ if !view.is_allowed(modify_privilege(ALL_CERTS)) => None,
         Some("acme") if view.visible_items(ListAccounts {}).await.is_empty() => {

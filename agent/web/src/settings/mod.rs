@@ -34,7 +34,7 @@ use peerage_api::settings::secrets::{
 use peerage_api::settings::{Conflict, Document, ListConflicts, ListDocuments};
 use peerage_api::text::url_encoded;
 use peerage_certs_proto::{ACCOUNTS, AUTHORITY};
-use peerage_server::api::{Agent, Lazy};
+use peerage_server::api::Agent;
 use serde::Deserialize;
 use tokio::task::yield_now;
 
@@ -124,11 +124,15 @@ pub(super) fn render_row_buttons(view: &View, path: &str) -> Markup {
     }
 }
 
+/// Renders the mark beside a value that is in conflict, as a link to where it is resolved.
+fn render_conflict_mark(view: &View) -> Markup {
+    html! { " " a href=(Page::Conflicts.path()) { span.s.conflict { (view.messages().settings.in_conflict) } } }
+}
+
 impl View {
-    /// Returns the conflicting fields as (document path, field) pairs.
+    /// Returns the conflicting fields that the user may see, as (document path, field) pairs.
     async fn list_conflicts(&self) -> impl Iterator<Item = (String, String)> {
-        let conflicts = self.call(ListConflicts {}).await;
-        let conflicts = conflicts.into_iter().flatten().map(Lazy::make);
+        let conflicts = self.iter_visible(ListConflicts {}).await.into_iter().flatten();
         conflicts.map(|Conflict { path, field, .. }| (path, field))
     }
 
@@ -188,12 +192,14 @@ async fn show_settings_list(view: View, Query(query): Query<SettingsListQuery>) 
     });
 
     let labels = &view.messages().settings;
-    let contested: BTreeSet<_> = view.list_conflicts().await.map(|(path, _)| path).collect();
+    let conflicts = Vec::from_iter(view.list_conflicts().await);
+    let conflict_count = conflicts.len();
+    let contested: BTreeSet<_> = conflicts.into_iter().map(|(path, _)| path).collect();
     let sees_all = view.is_allowed(Privilege::SettingsAudit.on(Resource::Path("/settings")));
     let may_add = view.is_allowed(Privilege::SettingsModify.on(Resource::Anywhere));
     let sees_any = sees_all || total > 0;
     let buttons = html! {
-        a.btn href=(Page::Conflicts.path()) { (view.messages().shell.conflicts) @if !contested.is_empty() { span.n.rift { (contested.len()) } } }
+        a.btn href=(Page::Conflicts.path()) { (view.messages().shell.conflicts) @if conflict_count > 0 { span.n.rift { (conflict_count) } } }
         @if sees_any && may_add { a.btn.primary href="#path" { (view.messages().forms.add) } }
     };
     let facts = html! { li { ((labels.documents)(total)) } };

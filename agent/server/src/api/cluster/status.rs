@@ -62,7 +62,7 @@ pub(crate) async fn collect_node_status(agent: &Agent, filter: NoticeFilter) -> 
             documents: replica.count() as u64,
             digest: replica.digest(),
             bytes: replica.bytes() as u64,
-            conflicts: replica.conflicts().count() as u64,
+            conflicts: replica.conflicts().map(|(_, fields)| fields.len() as u64).sum(),
             room: quota::settings_usage(replica, journal_bytes),
         });
         settings = summary.await.map_err(write_error_to_api)?;

@@ -5,7 +5,7 @@ use peerage_api::settings::Document;
 use peerage_settings::{FieldGroup, Section};
 
 use super::status::{self, Statuses};
-use crate::settings::{document_url, render_row_buttons};
+use crate::settings::{document_url, render_conflict_mark, render_row_buttons};
 use crate::view::View;
 use crate::widgets::form::{describe_default, describe_value, field_label};
 use crate::widgets::value::truncate;
@@ -46,11 +46,12 @@ pub(super) fn render_singleton(
     let mut rules = section.form_fields(None);
     // Without a document, `hosts` and `time` change nothing, so their defaults do not apply.
     let is_active = document.is_some() || path == "options";
+    let conflicts = statuses.conflicts_of(path);
     rules.retain(|rule| {
         let is_essential = section.field_group(None, rule) == FieldGroup::Essential;
         let is_shown_unset = is_essential && !is_alert_field(rule.name);
         let is_shown = value_of(rule.name).is_some() || is_shown_unset;
-        is_active && is_shown
+        (is_active && is_shown) || conflicts.contains(&rule.name)
     });
     // The options have no status: they are in effect as soon as a node has them.
     let has_status = path != "options";
@@ -80,6 +81,7 @@ pub(super) fn render_singleton(
                                     (None, Some(default)) => span.soft { ((labels.default)(&first_line(&describe_default(view, section, rule.name, default)))) },
                                     (None, None) => span.soft { (labels.not_set) },
                                 }
+                                @if conflicts.contains(&rule.name) { (render_conflict_mark(view)) }
                                 @if section.is_field_stored_only(None, rule.name) { span.soft { (view.messages().settings.stored_only) } }
                             }
                         }

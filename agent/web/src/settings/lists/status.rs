@@ -28,7 +28,11 @@ pub(super) struct NodeStatus {
 }
 
 /// The states of a section's documents, by path.
-pub(super) struct Statuses(BTreeMap<String, Vec<NodeStatus>>);
+pub(super) struct Statuses {
+    by_path: BTreeMap<String, Vec<NodeStatus>>,
+    /// The path and the name of each field that is in conflict.
+    conflicts: Vec<(String, String)>,
+}
 
 impl Statuses {
     /// Asks the nodes, or only `node`.
@@ -65,7 +69,13 @@ impl Statuses {
                 }
             }
         }
-        Self(statuses)
+        Self { by_path: statuses, conflicts: view.list_conflicts().await.collect() }
+    }
+
+    /// Returns the fields of a document that are in conflict.
+    pub(super) fn conflicts_of(&self, path: &str) -> Vec<&str> {
+        let conflicts = self.conflicts.iter().filter(|(document, _)| document == path);
+        conflicts.map(|(_, field)| field.as_str()).collect()
     }
 
     /// Returns a node that reports the usage of a storage: `preferred`, or else the first.
@@ -84,7 +94,7 @@ impl Statuses {
     }
 
     pub(super) fn of(&self, path: &str) -> &[NodeStatus] {
-        self.0.get(path).map_or(&[], Vec::as_slice)
+        self.by_path.get(path).map_or(&[], Vec::as_slice)
     }
 }
 

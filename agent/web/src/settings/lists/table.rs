@@ -10,9 +10,9 @@ use serde_json::Value;
 use super::add_menu::add_url;
 use super::status::{self, NodeStatus, Statuses};
 use crate::images::content_url;
-use crate::settings::{document_url, render_row_buttons};
+use crate::settings::{document_url, render_conflict_mark, render_row_buttons};
 use crate::view::View;
-use crate::widgets::form::{render_summary, type_label};
+use crate::widgets::form::{field_label, render_summary, type_label};
 use crate::widgets::gauge::{render_bar, share};
 use crate::widgets::table::{Column, SortKey};
 
@@ -114,6 +114,9 @@ pub(super) fn render_documents(
                         td {
                             @if row.lacks_matcher { span.s.warn { (labels.unused) } span.sub2 { (labels.no_matcher) } }
                             @else { (status::render_status(view, path, row.nodes)) }
+                            @for field in statuses.conflicts_of(path) {
+                                span.sub2 { (field_label(view, Some(section), row.text(TYPE), field)) (render_conflict_mark(view)) }
+                            }
                         }
                         td.do { (render_next_step(view, section, row)) (render_row_buttons(view, path)) }
                     }

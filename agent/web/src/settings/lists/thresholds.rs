@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::load_documents;
 use super::singleton::{is_alert_field, render_field_heading};
+use crate::settings::render_conflict_mark;
 use crate::view::View;
 use crate::widgets::form::describe_value;
 
@@ -21,6 +22,7 @@ pub(super) async fn render_thresholds(view: &View) -> Markup {
     let forms = &view.messages().forms;
     let options = load_documents(view, section).await.pop();
     let fields = options.map(|document| document.fields).unwrap_or_default();
+    let conflicts = view.conflicting_fields(section.name).await;
     html! {
         section.panel #thresholds {
             header.ruled { h2 { (labels.thresholds) } }
@@ -30,7 +32,10 @@ pub(super) async fn render_thresholds(view: &View) -> Markup {
                     @let text = describe_alert_field(view, section, rule.name, value);
                     tr data-key=(rule.name) {
                         (render_field_heading(view, section, rule.name))
-                        td.break { @match value { Some(_) => (text), None => span.soft { ((forms.default)(&text)) } } }
+                        td.break {
+                            @match value { Some(_) => (text), None => span.soft { ((forms.default)(&text)) } }
+                            @if conflicts.iter().any(|field| field == rule.name) { (render_conflict_mark(view)) }
+                        }
                     }
                 }
             } }
