@@ -170,3 +170,27 @@ fn mounts_and_hooks_are_recorded_with_their_errors() {
             .contains("no luck")
     );
 }
+
+#[test]
+fn tasks_of_a_removed_node_stay_listed() {
+    let mut fleet = Fleet::create(2);
+    fleet[1].set_fields("app/audited", json!({"n": 1}));
+    let folder = fleet[0].data().join("tasks");
+    let copied = || {
+        let files = fs::read_dir(&folder).unwrap().flatten();
+        let mut copies =
+            files.filter(|file| file.file_name().to_string_lossy().starts_with("copy-"));
+        copies.any(|file| {
+            String::from_utf8_lossy(&fs::read(file.path()).unwrap_or_default())
+                .contains("app/audited")
+        })
+    };
+    until("the task is copied", LATER, copied, |is_copied| *is_copied);
+    fleet[1].stop();
+    fleet[0].run_cli(&["node", "remove", "pve-2", "--yes", "--force"]).assert_exit(0);
+
+    let task = wait_for_task(&fleet[0], "--action settings.set", "ok");
+    assert_eq!([&task["node"], &task["target"]], ["pve-2", "app/audited"]);
+    let listed = fleet[0].run_cli(&["task", "list"]).assert_exit(0);
+    assert!(!listed.stderr.contains("does not answer"), "{}", listed.stderr);
+}

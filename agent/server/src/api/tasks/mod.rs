@@ -1,7 +1,7 @@
 //! Handlers that merge the task logs of all nodes.
 //!
 //! Each node keeps its own log, and a task's ID names its node. If a node does not answer, the copy
-//! of its recent tasks on another node is used.
+//! of its recent tasks on another node is used. So it is for a node that has left or was removed.
 
 mod jobs;
 mod recording;
@@ -41,6 +41,9 @@ const SINGLE_NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many nodes are asked at once.
 const CONCURRENCY: usize = 64;
 
+/// How many former members a list covers, since each costs a search for its copy.
+const FORMER_MEMBERS_MAX: usize = 16;
+
 /// The maximum length of `before`, in bytes.
 const CURSOR_BYTES_MAX: usize = 40;
 
@@ -52,6 +55,7 @@ struct TaskQuery {
     visibility: VisibilityFilter,
     limit: usize,
     deadline: Instant,
+    is_of_one_node: bool,
 }
 
 /// One member's part of a page.
@@ -85,12 +89,13 @@ impl Serve<ListTasks> for Agent {
         let deadline = Instant::now() + TOTAL_TIMEOUT;
         let node_timeout = if only.is_some() { SINGLE_NODE_TIMEOUT } else { NODE_TIMEOUT };
         let limits = FanOut { node_timeout, ..FanOut::new(CONCURRENCY, TOTAL_TIMEOUT) };
-        let query = TaskQuery { filter, visibility, limit, deadline };
+        let query =
+            TaskQuery { filter, visibility, limit, deadline, is_of_one_node: only.is_some() };
         let mut members = list_members(&self.node);
-        members.retain(|member| match only {
-            Some(id) => id.to_string() == member.id,
-            None => !member.state.is_gone(),
-        });
+        members.retain(|member| only.is_none_or(|id| id.to_string() == member.id));
+        let mut former = Vec::from_iter(members.extract_if(.., |member| member.state.is_gone()));
+        former.sort_by(|a, b| b.joined.cmp(&a.joined));
+        members.extend(former.into_iter().take(FORMER_MEMBERS_MAX));
         let responses = self.fan_out(caller, members, limits, |_| request.clone());
         let mut parts = responses
             .map(|(member, response)| self.tasks_of_member(&query, member, response))
@@ -137,7 +142,7 @@ impl Agent {
         member: Member,
         response: Result<TaskPage, MemberError>,
     ) -> MemberTasks {
-        let TaskQuery { filter, visibility, limit, deadline } = query;
+        let TaskQuery { filter, visibility, limit, deadline, is_of_one_node } = query;
         let mut part = MemberTasks::default();
         let Ok(id) = member.id.parse() else { return part };
         let entries = if member.is_self {
@@ -148,7 +153,8 @@ impl Agent {
             page.tasks.into_iter().map(to_entry).collect()
         } else {
             let copy = timeout_at(*deadline, self.copied_tasks(id)).await.ok().flatten();
-            if may_see_node(visibility, &member) {
+            // A former member never answers again, so only a list of its own tasks warns of that.
+            if may_see_node(visibility, &member) && (*is_of_one_node || !member.state.is_gone()) {
                 part.missing = Some(missing_node(&member, copy.is_some()));
             }
             copy.unwrap_or_default()
