@@ -74,3 +74,13 @@ async fn no_write_to_the_settings_makes_a_realm() {
     }
     assert_eq!(agent.run_cli_ok("realm list --json").await.json(), json!([]));
 }
+
+#[tokio::test]
+async fn form_shows_a_clash_with_a_concurrent_change() {
+    let agent = Agent::start_with_cluster().await;
+    let who = agent.sign_in_as_root().await;
+    agent.run_cli_ok(&format!("realm add corp {LDAP} --comment theirs")).await;
+    let form = "realm=corp&type=ldap&was-comment=&comment=mine";
+    let page = agent.post_form("/edit-realm", &who, form).await;
+    assert!(page.status == 412 && page.body.contains("“theirs”"), "{page:?}");
+}

@@ -189,7 +189,7 @@ async fn conflicts_are_marked_at_their_values_and_counted_by_field() {
     agent.inject_conflict(&other, "metrics/db", "server", json!("b.invalid")).await;
 
     for (url, key) in
-        [("/options", "max_workers"), ("/options", "email_from"), ("METRICS", "metrics/db")]
+        [("/options", "max_workers"), ("/options", "email_from"), ("/metric-servers", "metrics/db")]
     {
         let page = agent.get_page(url, &who).await.body;
         let row = text_between(&page, &format!("data-key=\"{key}\""), "</tr>");

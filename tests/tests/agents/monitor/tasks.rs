@@ -187,7 +187,7 @@ fn tasks_of_a_removed_node_stay_listed() {
     };
     until("the task is copied", LATER, copied, |is_copied| *is_copied);
     fleet[1].stop();
-    fleet[0].run_cli(&["node", "remove", "pve-2", "--yes", "--force"]).assert_exit(0);
+    fleet[0].run_cli(&["node", "remove", "pve-2", "--force"]).assert_exit(0);
 
     let task = wait_for_task(&fleet[0], "--action settings.set", "ok");
     assert_eq!([&task["node"], &task["target"]], ["pve-2", "app/audited"]);

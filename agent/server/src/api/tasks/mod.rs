@@ -1,7 +1,7 @@
 //! Handlers that merge the task logs of all nodes.
 //!
 //! Each node keeps its own log, and a task's ID names its node. If a node does not answer, the copy
-//! of its recent tasks on another node is used. So it is for a node that has left or was removed.
+//! of its recent tasks on another node is used. The same goes for a former member.
 
 mod jobs;
 mod recording;

@@ -50,6 +50,8 @@ pub(super) struct HostState {
     /// What each job warns of.
     pub(super) warning: Option<&'static str>,
     pub(super) free_gib: u64,
+    /// Whether its storages are full.
+    pub(super) is_full: bool,
     pub(super) images: Vec<&'static str>,
     pub(super) problems: Vec<&'static str>,
     /// The `request` and `context` of each worker.
@@ -106,6 +108,7 @@ async fn serve_helper(mut stream: UnixStream, state: Shared) -> io::Result<()> {
     let is_migration = work["send"].is_object() || work["receive"].is_string();
     let response = match request["activate_directory"]["id"].as_str() {
         Some("broken") => json!({"failed": "its server is down"}),
+        Some(_) if state.lock().unwrap().is_full => json!({"active": {"total": 100, "used": 100}}),
         Some(id) => json!({"active": {"total": if id == "roomy" { 900 } else { 100 }, "used": 1}}),
         None if request["check_storage_type"].is_string() => json!("allowed"),
         None if request == "list_capabilities" => state.lock().unwrap().list_capabilities(),
@@ -344,6 +347,9 @@ impl HostState {
         }
         let named = self.vms.iter().find(|(id, _)| arguments.windows(16).any(|it| it == uuid(id)));
         match (procedure, named) {
+            (GET_XML, Some((_, vm))) if vm["name"] == "template" => {
+                encode_text("<peerage:template />")
+            }
             (GET_XML, Some((_, vm))) => {
                 encode_text(&format!("<mac address='{MAC}'/>\n").repeat(items(&vm["nets"]).count()))
             }

@@ -16,6 +16,7 @@ mod permissions;
 mod placement;
 mod pools;
 mod recovery;
+mod stale_pages;
 
 use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet, ProcessOutput};
