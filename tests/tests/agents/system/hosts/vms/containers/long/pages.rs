@@ -37,6 +37,8 @@ fn container_is_created_changed_and_cloned_by_clicking() {
         change_hardware(browser);
         browser.open_page("/backup/job");
         assert_eq!(browser.count_elements("input[name^='vm.']"), 1);
+        browser.open_page(&format!("{page}/backups"));
+        browser.wait_for_text("main", "A running container is paused while it is copied");
         for tab in ["snapshots", "backups", "migrate", "clone"] {
             browser.open_page(&format!("{page}/{tab}"));
             inspect(browser, &format!("container-{tab}"));
