@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use async_trait::async_trait;
 use peerage_console::Attachment;
 use peerage_guest::console::{ConsoleAvailability, ConsoleKind, ConsoleRequest, UnsupportedError};
+use peerage_guest::guest_agent::{GuestAgentError, PasswordChange};
 use peerage_guest::host_access::HostAccess;
 use peerage_guest::vm::MigrationChecks;
 use peerage_guest::vm::snapshot::SnapshotList;
@@ -51,6 +52,24 @@ pub(super) trait GuestEngine: Send + Sync {
     /// Asks the agent in a guest for its addresses. The default is for engines that have none.
     async fn list_addresses(&self, _guest: &GuestRef) -> Result<Vec<IpAddr>, EngineError> {
         Ok(Vec::new())
+    }
+
+    /// Has the guest agent of a VM set a password.
+    async fn set_password(
+        &self,
+        _guest: &GuestRef,
+        _change: &PasswordChange,
+    ) -> Result<(), GuestError> {
+        Err(GuestAgentError::OtherEngine.into())
+    }
+
+    /// Has the guest agent of a VM run a command, or copy a file.
+    async fn open_guest_agent(
+        &self,
+        _guest: &GuestRef,
+        _request: &ConsoleRequest,
+    ) -> ConsoleResult {
+        Err(GuestAgentError::OtherEngine.into())
     }
 
     /// Checks a migration within the engine's own cluster and, unless it is a dry run, waits for it.

@@ -38,7 +38,9 @@ pub use libvirt::guest_agent::domains_with_guest_agent;
 pub use libvirt::migration::{MigrationParameters, RunState};
 pub use libvirt::statistics::{DeviceCounters, DomainStatistics, read_domain_statistics};
 pub use logs::read_journal;
-pub use operations::{open_console, perform, perform_with_output, read_guest_log};
+pub use operations::{
+    open_console, open_guest_agent, perform, perform_with_output, read_guest_log,
+};
 pub use output::OutputSink;
 use peerage_inventory::{Engine, Health, Report};
 pub use processes::{Neighbours, Usage, count_running_by_cgroups, network_of, own_macs, usage_of};

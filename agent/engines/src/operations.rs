@@ -55,6 +55,10 @@ pub async fn perform_with_output(
             GuestOperation::ListAddresses(guest) => {
                 GuestOutcome::ListAddresses(engine.list_addresses(guest).await?)
             }
+            GuestOperation::SetPassword(guest, change) => {
+                engine.set_password(guest, change).await?;
+                GuestOutcome::SetPassword
+            }
             GuestOperation::Migrate(migration) => {
                 GuestOutcome::Migrate(engine.migrate(migration, output).await?)
             }
@@ -91,6 +95,16 @@ pub async fn open_console(
         Some(access) if !may_access_host => Err(GuestError::HostAccess(access)),
         access => Ok((engine.open_console(guest, request).await?, access.is_some())),
     }
+}
+
+/// Has a VM's guest agent run a command or copy a file. The caller must apply a timeout.
+pub async fn open_guest_agent(
+    site: &EngineSite,
+    guest: &GuestRef,
+    request: &ConsoleRequest,
+) -> Result<Box<dyn Attachment>, GuestError> {
+    guest.validate()?;
+    engine_at(site).open_guest_agent(guest, request).await
 }
 
 /// Reads lines of a guest's log. The caller must apply a timeout.

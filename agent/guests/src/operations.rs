@@ -1,10 +1,12 @@
 //! The logs, consoles and delegated migrations of this node's guests.
 
+use std::path::PathBuf;
+
 use peerage_api::guests::consoles::{ConsoleKind, GuestConsole, console_error};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_engines::EngineSite;
 use peerage_guest::vm::MigrationChecks;
-use peerage_guest::{EngineMigration, GuestError, GuestOperation, GuestOutcome};
+use peerage_guest::{EngineMigration, GuestError, GuestOperation, GuestOutcome, GuestRef};
 use peerage_helper::{ConsoleTarget, OutputHandler};
 use peerage_inventory::{Guest, GuestKey, Source, State};
 use peerage_monitor_proto::logs::{GuestLogQuery, LogPage, LogQuery};
@@ -66,6 +68,30 @@ impl Guests {
     ) -> Result<(String, ConsoleTarget), ApiError> {
         let (guest, site) = self.find_local(guest).await?;
         kind.check_offered(guest.engine, guest.kind).map_err(console_error)?;
+        let name = self.check_running(&guest, kind)?;
+        let configured_path = configured_path(&site);
+        Ok((
+            name,
+            ConsoleTarget::Guest { guest: (&guest).into(), configured_path, may_access_host },
+        ))
+    }
+
+    /// Returns the full name of a VM whose guest agent is to be used, the VM, and its engine's socket
+    /// if the configuration sets one.
+    ///
+    /// # Errors
+    /// There is no such guest, or it does not run.
+    pub async fn find_guest_agent(
+        &self,
+        guest: &GuestKey,
+    ) -> Result<(String, GuestRef, Option<PathBuf>), ApiError> {
+        let (guest, site) = self.find_local(guest).await?;
+        let name = self.check_running(&guest, ConsoleKind::Shell)?;
+        Ok((name, (&guest).into(), configured_path(&site)))
+    }
+
+    /// Returns a guest's full name, unless its state rules this kind of console out.
+    fn check_running(&self, guest: &Guest, kind: ConsoleKind) -> Result<String, ApiError> {
         let name = format!("{}/{}:{}", self.node.name(), guest.engine, guest.name);
         if guest.state.is_off() {
             return Err(ApiError::new(ErrorCode::Refused, format!("{name} is not running"))
@@ -76,11 +102,7 @@ impl Guests {
             return Err(ApiError::new(ErrorCode::Refused, format!("{name} is paused"))
                 .hint(format!("resume it with `peerage guest resume {name}`")));
         }
-        let configured_path = configured_path(&site);
-        Ok((
-            name,
-            ConsoleTarget::Guest { guest: (&guest).into(), configured_path, may_access_host },
-        ))
+        Ok(name)
     }
 
     /// Returns one of this node's guests.

@@ -61,11 +61,16 @@ impl ConsoleSpec {
         if needs_shell && allowlist.shell.is_none() {
             return Err(GuestError::NotAllowed(SHELL_REMEDY.to_owned()));
         }
-        let ConsoleTarget::Guest { guest, configured_path, .. } = &self.target else {
-            return Ok(None);
+        let (access, guest, path) = match &self.target {
+            ConsoleTarget::Host => return Ok(None),
+            ConsoleTarget::Guest { guest, configured_path, .. } => {
+                (EngineAccess::Consoles, guest, configured_path)
+            }
+            ConsoleTarget::GuestAgent { guest, configured_path } => {
+                (EngineAccess::GuestAgent, guest, configured_path)
+            }
         };
-        let path = configured_path.as_deref();
-        Ok(Some(allowlist.find_engine(EngineAccess::Consoles, guest.source, path)?))
+        Ok(Some(allowlist.find_engine(access, guest.source, path.as_deref())?))
     }
 
     /// Starts the process, and returns it with the agent's end of its socket.
@@ -81,6 +86,15 @@ impl ConsoleSpec {
         let with_host_access = true;
         let without_host_access = false;
         match (&self.target, self.authorize(without_host_access)?) {
+            (ConsoleTarget::GuestAgent { guest, .. }, Some(site)) => {
+                let session =
+                    peerage_engines::open_guest_agent(&site, guest, &self.request).await?;
+                Ok((session, without_host_access))
+            }
+            // A shell would run the contents of the file.
+            _ if self.request.file.is_some() => {
+                Err(GuestError::failed("only a guest agent takes a file"))
+            }
             (ConsoleTarget::Guest { guest, may_access_host, .. }, Some(site)) => {
                 let may_access_host = *may_access_host && self.authorize(with_host_access).is_ok();
                 peerage_engines::open_console(&site, guest, &self.request, may_access_host).await

@@ -54,4 +54,11 @@ pub enum ConsoleTarget {
         /// Whether the user may have a shell on the host. The allowlist must permit that too.
         may_access_host: bool,
     },
+    /// In a VM, through its guest agent.
+    GuestAgent {
+        /// The VM.
+        guest: GuestRef,
+        /// The engine's socket, if the agent's configuration sets one.
+        configured_path: Option<PathBuf>,
+    },
 }

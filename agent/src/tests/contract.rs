@@ -45,6 +45,7 @@ const NEED_CA_OR_HELPER: &[&str] = &[
     "PATCH vms/{node}/{uuid}/replication",
     "DELETE vms/{node}/{uuid}/replication",
     "POST guests/{node}/{engine}/{key}/reset",
+    "POST guests/{node}/{engine}/{key}/password",
     "POST guests/{node}/{engine}/{key}/migrate",
     "POST vms/{node}/{uuid}/resolve-migration",
     "GET guests/{node}/{engine}/{key}/snapshots",

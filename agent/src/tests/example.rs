@@ -121,7 +121,9 @@ impl Examples {
             "rights" => json!(["settings.audit", "settings.modify"]),
             "right" => json!("settings.modify"),
             "to" => json!("user:alice"),
-            "password" if is_access => json!("violet tram under cheese"),
+            "password" if is_access || operation.starts_with("guests/") => {
+                json!("violet tram under cheese")
+            }
             "path" if is_access => json!("/settings/storages/nas1"),
             "id" if operation.starts_with("tasks") => json!(self.task),
             "id" if operation.contains("grants") => json!(self.grant),

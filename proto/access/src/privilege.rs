@@ -117,6 +117,9 @@ privileges! {
     /// Adding, changing and removing pools, and moving guests between them.
     PoolModify: "pool.modify", Pool, Action,
         roles [], also_denied_by [GuestOperator, Operator, VmAdministrator];
+    /// Running commands, copying files and setting passwords in a VM, as its root.
+    GuestAgent: "guest.agent", Guest, Action,
+        roles [], also_denied_by [GuestOperator, Operator, VmAdministrator, VmUser];
 }
 
 /// A row of the table.

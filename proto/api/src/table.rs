@@ -63,6 +63,7 @@ macro_rules! operations {
             $crate::access::pools::AddPoolGuest,
             $crate::access::pools::RemovePoolGuest,
             $crate::guests::consoles::ListConsoles,
+            $crate::guests::guest_agent::SetGuestPassword,
             $crate::guests::vms::GetVmHost,
             $crate::guests::devices::ListHostDevices,
             $crate::guests::setup::GetVmSetup,
@@ -274,6 +275,7 @@ crate::operations!(are_in_table);
 are_in_table!(
     crate::guests::consoles::OpenGuestConsole,
     crate::guests::consoles::OpenNodeShell,
+    crate::guests::guest_agent::OpenGuestAgent,
     crate::guests::images::SendImage,
     crate::guests::backups::files::DownloadBackupFile,
     crate::guests::images::UploadImage,

@@ -4,6 +4,8 @@ use peerage_inventory::{Engine, Kind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::guest_agent::FileTransfer;
+
 /// Maximum size of a command with its arguments, in bytes.
 pub const COMMAND_BYTES_MAX: usize = 32 * 1024;
 
@@ -138,6 +140,12 @@ pub struct ConsoleRequest {
     pub term: Option<String>,
     /// Whether to disconnect another client of a serial port.
     pub force: bool,
+    /// The file that a guest agent copies, in place of a command.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file: Option<FileTransfer>,
+    /// Tells a guest agent that a person types the input, so that its end is not waited for.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keyboard: bool,
 }
 
 /// Why a [`ConsoleRequest`] is invalid.
@@ -165,12 +173,14 @@ impl ConsoleRequest {
     /// # Errors
     /// The first invalid value.
     pub fn validate(&self) -> Result<(), ConsoleRequestError> {
-        let command_bytes: usize = self.command.iter().map(|word| word.len() + 1).sum();
+        let of_file = self.file.iter().flat_map(FileTransfer::command);
+        let words = Vec::from_iter(self.command.iter().cloned().chain(of_file));
+        let command_bytes: usize = words.iter().map(|word| word.len() + 1).sum();
         let lacks_program =
             self.command.first().is_some_and(|word| word.is_empty() || word.starts_with('-'));
         if command_bytes > COMMAND_BYTES_MAX {
             Err(ConsoleRequestError::TooLong)
-        } else if lacks_program || self.command.iter().any(|word| word.contains('\0')) {
+        } else if lacks_program || words.iter().any(|word| word.contains('\0')) {
             Err(ConsoleRequestError::InvalidCommand)
         } else if self.console != ConsoleKind::Shell && !self.command.is_empty() {
             Err(ConsoleRequestError::UnexpectedCommand)

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::console::UnsupportedError;
+use super::guest_agent::GuestAgentError;
 use super::host_access::HostAccess;
 
 /// The error of an operation on a guest, or of a console.
@@ -15,6 +16,9 @@ pub enum GuestError {
     /// The engine or the guest cannot do this.
     #[error(transparent)]
     Unsupported(#[from] UnsupportedError),
+    /// The guest agent of a VM cannot do this.
+    #[error(transparent)]
+    Agent(#[from] GuestAgentError),
     /// The engine denies access to this process.
     #[error("{0}")]
     Denied(String),

@@ -7,6 +7,7 @@ pub mod console;
 pub mod docker_stream;
 pub mod domain;
 mod error;
+pub mod guest_agent;
 pub mod host_access;
 mod operation;
 pub mod vm;

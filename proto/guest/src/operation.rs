@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::GuestError;
 use super::console::ConsoleAvailability;
+use super::guest_agent::PasswordChange;
 use super::vm::snapshot::{SnapshotChange, SnapshotList};
 use super::vm::{MigrationChecks, is_domain_name};
 
@@ -23,6 +24,9 @@ const POWER_GRACE: Duration = Duration::from_secs(20);
 
 /// Timeout for a reset. libvirt waits up to 30 s for another operation on the same VM.
 const RESET_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// Timeout for setting a password. A guest that is frozen is waited for.
+const PASSWORD_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// Identifies a guest to its engine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,6 +119,8 @@ pub enum GuestOperation {
     ListConsoles(GuestRef),
     /// Asks its guest agent for its addresses.
     ListAddresses(GuestRef),
+    /// Has its guest agent set a password.
+    SetPassword(GuestRef, PasswordChange),
     /// Migrates it.
     Migrate(EngineMigration),
     /// Lists its snapshots.
@@ -137,6 +143,8 @@ pub enum GuestOutcome {
     ListConsoles(Vec<ConsoleAvailability>),
     /// The addresses of its own network cards.
     ListAddresses(Vec<IpAddr>),
+    /// The password is set.
+    SetPassword,
     /// The checks. The guest has moved, unless one has failed or it was a dry run.
     Migrate(MigrationChecks),
     /// The snapshots.
@@ -154,6 +162,7 @@ impl GuestOperation {
             Self::Reset(guest)
             | Self::ListConsoles(guest)
             | Self::ListAddresses(guest)
+            | Self::SetPassword(guest, _)
             | Self::ListSnapshots(guest) => guest.source,
             Self::ChangeSnapshots(request) => request.guest.source,
             Self::Migrate(migration) => migration.guest.source,
@@ -166,6 +175,7 @@ impl GuestOperation {
             Self::Power(_) | Self::Reset(_) | Self::ListAddresses(_) => "guests",
             Self::ReadLog(_) => "logs",
             Self::ListConsoles(_) => "consoles",
+            Self::SetPassword(..) => "guest-agent",
             Self::Migrate(_) => "migration",
             Self::ListSnapshots(_) | Self::ChangeSnapshots(_) => "snapshots",
         }
@@ -178,6 +188,7 @@ impl GuestOperation {
             Self::Power(_) | Self::Reset(_) | Self::ReadLog(_) => false,
             Self::ListConsoles(_)
             | Self::ListAddresses(_)
+            | Self::SetPassword(..)
             | Self::Migrate(_)
             | Self::ListSnapshots(_)
             | Self::ChangeSnapshots(_) => true,
@@ -189,6 +200,9 @@ impl GuestOperation {
         match self {
             Self::Power(order) => Some(format!("{} {:?}", order.action, order.name)),
             Self::Reset(guest) => Some(format!("reset {:?}", guest.id)),
+            Self::SetPassword(guest, change) => {
+                Some(format!("set the password of {:?} in {:?}", change.user, guest.id))
+            }
             Self::Migrate(migration) if migration.is_dry_run => None,
             Self::Migrate(EngineMigration { guest, target, .. }) => {
                 Some(format!("migrate {:?} to {target:?}", guest.id))
@@ -208,6 +222,7 @@ impl GuestOperation {
         match self {
             Self::Power(order) => order.response_timeout() + POWER_GRACE,
             Self::Reset(_) => RESET_TIMEOUT,
+            Self::SetPassword(..) => PASSWORD_TIMEOUT,
             Self::Migrate(migration) if !migration.is_dry_run => EngineMigration::TIMEOUT,
             Self::ChangeSnapshots(_) => EngineSnapshot::TIMEOUT,
             Self::Migrate(_)
@@ -243,6 +258,10 @@ impl GuestOperation {
             | Self::ListConsoles(guest)
             | Self::ListAddresses(guest)
             | Self::ListSnapshots(guest) => guest.validate(),
+            Self::SetPassword(guest, change) => {
+                change.validate()?;
+                guest.validate()
+            }
             Self::ChangeSnapshots(request) => {
                 request.guest.validate()?;
                 check_argument(request.change.name())

@@ -96,6 +96,7 @@ fn decisions_read_neither_messages_nor_versions() {
     let allowed = [
         // These read the messages of other programs.
         "agent/engines/src/libvirt.rs",
+        "agent/engines/src/libvirt/guest_agent/client.rs",
         "agent/helper/src/storage/mount_errors.rs",
         "agent/helper/src/storage/probe.rs",
         "agent/apply/src/storage.rs",

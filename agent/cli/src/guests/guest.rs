@@ -3,10 +3,12 @@
 use clap::Subcommand;
 use peerage_api::guests::Action;
 
+use super::attach::copy::{CopyArgs, copy_file};
 use super::attach::{ConsoleArgs, ExecArgs, attach_to_guest, exec_in_guest};
 use super::engine_actions::EngineActionCommand;
 use super::health::{acknowledge, print_health};
 use super::migrate::{MigrateArgs, MigrationCommand, migrate_guest, run_migration_command};
+use super::password::{PasswordArgs, set_password};
 use super::power::{PowerArgs, StartArgs, run_power_action};
 use super::selector::{self, GUEST_HELP, GUESTS_HELP};
 use super::show::show_guest;
@@ -52,10 +54,19 @@ pub enum GuestCommand {
     /// The web UI also shows a VM's screen.
     #[command(aliases = ["terminal", "enter", "shell"])]
     Console(ConsoleArgs),
-    /// Run a command in a container, and pass its input, output and exit code
+    /// Run a command in a container or a VM, and pass its input, output and exit code
     ///
     /// The exit code is 255 if peerage could not run the command, or has lost the connection to it.
+    /// A VM needs the QEMU guest agent. See `peerage guide consoles`.
     Exec(ExecArgs),
+    /// Copy a file into or out of a container or a VM
+    ///
+    /// An existing file is replaced. A VM needs the QEMU guest agent.
+    #[command(alias = "cp")]
+    Copy(CopyArgs),
+    /// Reset the password of an account in a running VM, through its guest agent
+    #[command(alias = "password")]
+    Passwd(PasswordArgs),
     /// Start guests
     Start(StartArgs),
     /// Shut down guests and wait until they have stopped
@@ -132,6 +143,8 @@ pub(crate) async fn run_guest_command(
             let guest = selector::select_guest(&args.guest, client).await;
             return exec_in_guest(guest, args, client, console).await;
         }
+        GuestCommand::Copy(args) => return copy_file(args, client, console).await,
+        GuestCommand::Passwd(args) => return set_password(args, client, console).await,
         GuestCommand::EngineAction(command) => return command.run(client, console).await,
         GuestCommand::Migrate(args) => return migrate_guest(args, client, console).await,
         GuestCommand::Migration(command) => {

@@ -16,6 +16,7 @@ mod health;
 pub(super) mod list;
 mod migrate;
 pub(super) mod node;
+mod password;
 pub(super) mod pool;
 mod pool_names;
 mod power;

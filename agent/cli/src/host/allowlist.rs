@@ -19,7 +19,7 @@ use crate::vm_warnings::warn_of_denial;
 use crate::{CliError, CliResult, Client, Console};
 
 /// The names that can be allowed.
-const NAMES: [&str; 18] = [
+const NAMES: [&str; 19] = [
     "storage",
     "network",
     "guests",
@@ -38,10 +38,15 @@ const NAMES: [&str; 18] = [
     "backups",
     "failover",
     "containers",
+    "guest-agent",
 ];
 
 /// What root is told before it allows one of these.
-const WARNINGS: [(&str, &str); 5] = [
+const WARNINGS: [(&str, &str); 6] = [
+    (
+        "guest-agent",
+        "with guest-agent allowed, every member of the cluster has root in this host's VMs",
+    ),
     ("consoles", "with consoles allowed, every member of the cluster can enter this host's guests"),
     (
         "shell",
@@ -65,8 +70,17 @@ const WARNINGS: [(&str, &str); 5] = [
 ];
 
 /// The names that bring no stored document into effect, and so need no preview.
-const WITHOUT_DOCUMENTS: [&str; 8] =
-    ["consoles", "shell", "vms", "containers", "migration", "snapshots", "backups", "failover"];
+const WITHOUT_DOCUMENTS: [&str; 9] = [
+    "consoles",
+    "guest-agent",
+    "shell",
+    "vms",
+    "containers",
+    "migration",
+    "snapshots",
+    "backups",
+    "failover",
+];
 
 /// A subcommand of `peerage helper`.
 #[derive(Debug, Subcommand)]
@@ -104,7 +118,7 @@ pub enum AllowlistCommand {
 #[derive(Debug, Args)]
 pub struct NameArgs {
     /// Any of storage, network, guests, hosts, time, trust, http-01, disks, logs, updates, consoles,
-    /// shell, vms, migration, snapshots, backups and failover
+    /// guest-agent, shell, vms, containers, migration, snapshots, backups and failover
     #[arg(required = true, value_name = "NAME", value_delimiter = ',', value_parser = NAMES, hide_possible_values = true)]
     names: Vec<String>,
 }

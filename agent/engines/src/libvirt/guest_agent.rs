@@ -1,5 +1,9 @@
-//! Asks the QEMU guest agent in a domain for its addresses. The guest controls that agent, so its
-//! response is only a claim, and may never come.
+//! Asks the QEMU guest agent in a domain for its addresses, and in `session` for commands and files.
+//! The guest controls that agent, so its response is only a claim, and may never come.
+
+pub(super) mod client;
+mod pipes;
+pub(super) mod session;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use peerage_guest::console::{ConsoleAvailability, ConsoleKind, ConsoleRequest};
+use peerage_guest::guest_agent::PasswordChange;
 use peerage_guest::host_access::HostAccess;
 use peerage_guest::{GuestError, GuestRef};
 use peerage_inventory::{PowerOrder, PowerOutcome};
 use peerage_monitor_proto::logs::{GuestLogQuery, LogPage};
 use tokio::time::timeout;
 
+use super::guest_agent::client::GuestAgent;
 use super::{RESET, apply_power_action, close_connection, console, guest_agent, open_domain};
 use crate::discovery::EngineSite;
 use crate::driver::EngineError;
@@ -63,6 +65,21 @@ impl GuestEngine for LibvirtEngine<'_> {
 
     async fn list_addresses(&self, guest: &GuestRef) -> Result<Vec<IpAddr>, EngineError> {
         guest_agent::list_addresses(self.0, &guest.id).await
+    }
+
+    async fn set_password(
+        &self,
+        guest: &GuestRef,
+        change: &PasswordChange,
+    ) -> Result<(), GuestError> {
+        let agent = GuestAgent::connect(self.0, &guest.id).await?;
+        let result = agent.set_password(change).await;
+        agent.disconnect().await;
+        result
+    }
+
+    async fn open_guest_agent(&self, guest: &GuestRef, request: &ConsoleRequest) -> ConsoleResult {
+        guest_agent::session::open(self.0, &guest.id, request).await
     }
 
     async fn host_access(&self, guest: &GuestRef) -> Result<Option<HostAccess>, GuestError> {

@@ -24,9 +24,9 @@ const BEGIN_BACKUP: u32 = 421;
 const GET_BACKUP_XML: u32 = 422;
 
 /// The program of qemu_protocol.x, and its procedures.
-const QEMU_PROGRAM: u32 = 0x2000_8087;
+pub(super) const QEMU_PROGRAM: u32 = 0x2000_8087;
 const MONITOR_COMMAND: u32 = 1;
-const AGENT_COMMAND: u32 = 3;
+pub(super) const AGENT_COMMAND: u32 = 3;
 
 /// The flags that only store a record, and that make it the current one.
 const REDEFINE: u32 = 1;

@@ -45,6 +45,8 @@ pub(crate) enum EngineAccess {
     ManagedPower,
     Logs,
     Consoles,
+    /// Root in a VM, which needs `[guest-agent]`. No other table implies it.
+    GuestAgent,
     /// A migration by the engine itself, which needs `[migration]` and may stop and start the guest.
     Migration,
     /// Snapshots by the engine itself, which need `[snapshots]`. A rollback stops the guest.
@@ -89,6 +91,8 @@ impl AllowedEngines {
             | EngineAccess::Snapshots => (self.power.contains(&engine), "guests", "power"),
             EngineAccess::Logs => (logs.engines.contains(&engine), "logs", "engines"),
             EngineAccess::Consoles => (consoles.engines.contains(&engine), "consoles", "engines"),
+            // Its table lists no engines, and the caller has checked that it exists.
+            EngineAccess::GuestAgent => (true, "guest-agent", "engines"),
         };
         if !is_listed {
             return Err(AllowlistError::NotAllowed(format!(

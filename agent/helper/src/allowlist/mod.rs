@@ -63,6 +63,9 @@ pub(super) struct Allowlist {
     logs: EngineList,
     #[serde(default)]
     consoles: EngineList,
+    /// `None` if the guest agents of VMs may not run commands, copy files or set passwords.
+    #[serde(rename = "guest-agent")]
+    guest_agent: Option<EmptyTable>,
     /// `None` if no root shell may be opened on this host.
     pub(super) shell: Option<EmptyTable>,
     /// `None` if no VMs may be created or changed on this host.
@@ -272,6 +275,11 @@ impl Allowlist {
         if matches!(access, EngineAccess::Snapshots) && self.snapshots.is_none() {
             return Err(AllowlistError::NotAllowed(
                 "to allow it, run `peerage helper allow snapshots` as root".into(),
+            ));
+        }
+        if matches!(access, EngineAccess::GuestAgent) && self.guest_agent.is_none() {
+            return Err(AllowlistError::NotAllowed(
+                "to allow it, run `peerage helper allow guest-agent` as root on that host".into(),
             ));
         }
         // `[vms]` and `[containers]` imply access to the engine of the guests that peerage manages.

@@ -50,7 +50,11 @@ impl HelperClient {
         target: ConsoleTarget,
         request: ConsoleRequest,
     ) -> Result<UnixStream, GuestError> {
-        let capability = if matches!(target, ConsoleTarget::Host) { "shell" } else { "consoles" };
+        let capability = match target {
+            ConsoleTarget::Host => "shell",
+            ConsoleTarget::Guest { .. } => "consoles",
+            ConsoleTarget::GuestAgent { .. } => "guest-agent",
+        };
         self.request_socket(&GuestRequest::Console { target, request }, capability).await
     }
 

@@ -53,6 +53,8 @@ pub enum Capability {
     Failover,
     /// `[containers]`.
     Containers,
+    /// `[guest-agent]`.
+    GuestAgent,
 }
 
 /// What the allowlist permits of one capability.
@@ -72,7 +74,7 @@ pub struct CapabilityStatus {
 
 impl Capability {
     /// All capabilities, in the order in which they are listed.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Storage,
         Self::Network,
         Self::Guests,
@@ -91,6 +93,7 @@ impl Capability {
         Self::Backups,
         Self::Failover,
         Self::Containers,
+        Self::GuestAgent,
     ];
 
     /// Returns the name used on the command line.
@@ -125,6 +128,7 @@ impl Capability {
             Self::Backups => &["backups"],
             Self::Failover => &["failover"],
             Self::Containers => &["containers"],
+            Self::GuestAgent => &["guest-agent"],
         }
     }
 
@@ -147,6 +151,7 @@ impl Capability {
             | Self::Shell
             | Self::Migration
             | Self::Snapshots
+            | Self::GuestAgent
             | Self::Failover => Vec::new(),
             Self::Guests => vec![("list", list(&engines())), ("power", list(&engines()))],
             Self::Logs | Self::Consoles => vec![("engines", list(&engines()))],

@@ -123,6 +123,7 @@ impl HelperServer {
             }
             GuestOperation::ReadLog(_) => EngineAccess::Logs,
             GuestOperation::ListConsoles(_) => EngineAccess::Consoles,
+            GuestOperation::SetPassword(..) => EngineAccess::GuestAgent,
             GuestOperation::ListAddresses(guest)
                 if is_managed(&self.allowlist_path, guest.source, &guest.id) =>
             {
@@ -188,6 +189,9 @@ impl HelperServer {
             ConsoleTarget::Host => info!("opens a shell on this host"),
             ConsoleTarget::Guest { guest, .. } => {
                 info!("opens a console of {:?} in {}", guest.id, guest.source)
+            }
+            ConsoleTarget::GuestAgent { guest, .. } => {
+                info!("uses the guest agent of {:?}", guest.id)
             }
         }
         send_fd(stream, socket).await.map_err(subprocess_error)?;

@@ -13,6 +13,7 @@ use peerage_access_proto::Privilege;
 use peerage_api::guests::archives::UploadArchive;
 use peerage_api::guests::backups::files::DownloadBackupFile;
 use peerage_api::guests::consoles::{OpenGuestConsole, OpenNodeShell};
+use peerage_api::guests::guest_agent::OpenGuestAgent;
 use peerage_api::guests::images::{SendImage, UploadImage};
 use peerage_api::guests::import::UploadVm;
 use peerage_api::openapi::OPENAPI;
@@ -67,6 +68,7 @@ pub fn router(agent: Agent, pages: Router, shutdown: CancellationToken) -> Route
     let forwarding = ForwardLimiters::default();
     let duplex = DuplexRoutes::new(agent.clone(), router_state.limits.clone(), forwarding.clone());
     router = duplex.add::<OpenGuestConsole>(router);
+    router = duplex.add::<OpenGuestAgent>(router);
     router = duplex.add::<OpenNodeShell>(router);
     router = duplex.add::<UploadImage>(router);
     router = duplex.add::<UploadArchive>(router);

@@ -106,6 +106,7 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("POST", "tasks/{id}/cancel", "access.audit", "any"),
     ("GET", "guests/{node}/{engine}/{key}/log", "guest.logs", "/nodes/x/guests/x"),
     ("GET", "guests/{node}/{engine}/{key}/consoles", "guest.console", "/nodes/x/guests/x"),
+    ("POST", "guests/{node}/{engine}/{key}/password", "guest.agent", "/nodes/x/guests/x"),
     ("GET", "hosts/{node}/vm-host", "guest.audit", "any"),
     ("GET", "hosts/{node}/devices", "guest.audit", "any"),
     ("GET", "hosts/{node}/vm-setup", "guest.audit", "any"),

@@ -5,6 +5,7 @@ use peerage_guest::GuestError;
 pub use peerage_guest::console::{
     Channel, ConsoleKind, ConsoleRequest, ConsoleRequestError, TerminalSize, UnsupportedError,
 };
+use peerage_guest::guest_agent::GuestAgentError;
 use peerage_inventory::Engine;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -87,6 +88,29 @@ impl Operation for OpenNodeShell {
     }
 }
 
+/// Converts the error of a request to a guest agent.
+pub fn guest_agent_error(error: impl Into<GuestError>) -> ApiError {
+    match error.into() {
+        GuestError::NotAllowed(remedy) => {
+            let message = "the host does not allow commands, files and passwords in its VMs";
+            ApiError::new(ErrorCode::Refused, message).hint(remedy)
+        }
+        error => console_error(error),
+    }
+}
+
+fn convert_agent_error(error: &GuestAgentError) -> ApiError {
+    let (code, field) = match error {
+        GuestAgentError::InvalidUser => (ErrorCode::BadRequest, Some("user")),
+        GuestAgentError::InvalidPassword => (ErrorCode::BadRequest, Some("password")),
+        GuestAgentError::Busy => (ErrorCode::Busy, None),
+        GuestAgentError::InvalidResponse | GuestAgentError::Failed(_) => (ErrorCode::Failed, None),
+        _ => (ErrorCode::Refused, None),
+    };
+    let field = field.map(str::to_owned);
+    ApiError { hint: error.hint(), field, ..ApiError::new(code, error.to_string()) }
+}
+
 /// Converts the error of a console.
 pub fn console_error(error: impl Into<GuestError>) -> ApiError {
     let error = error.into();
@@ -95,6 +119,7 @@ pub fn console_error(error: impl Into<GuestError>) -> ApiError {
             let message = "the host does not allow this console";
             return ApiError::new(ErrorCode::Refused, message).hint(remedy);
         }
+        GuestError::Agent(error) => return convert_agent_error(error),
         GuestError::TimedOut => {
             return ApiError::new(ErrorCode::Failed, "the guest's engine does not answer")
                 .hint("`peerage guest list` reports engines that do not respond");

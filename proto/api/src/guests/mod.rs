@@ -10,6 +10,7 @@ pub mod consoles;
 pub mod devices;
 pub mod engine_actions;
 pub mod failover;
+pub mod guest_agent;
 pub mod health;
 pub mod images;
 pub mod import;

@@ -2,6 +2,8 @@
 //! `system::hosts` has the real engines.
 
 mod exec;
+mod fake_vms;
+mod guest_agent;
 mod permissions;
 mod terminal;
 

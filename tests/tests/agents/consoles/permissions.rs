@@ -230,6 +230,8 @@ fn container_needs_the_allowlist_and_unless_it_is_isolated_both_permissions_of_a
         allowlist += entry;
         helper.set_allowlist(&allowlist);
     }
+    let refusal = fleet[0].run_cli(&["guest", "passwd", "pve-2/web", "root"]);
+    refusal.assert_exit(4).assert_stderr_contains(&["passwd USER"]);
     run(&fleet, "user add ada");
     run(&fleet, "role add console guest.console guest.audit");
     run(&fleet, "grant add --to user:ada --role console --path /");

@@ -3,6 +3,7 @@
 //! Each opens a console over a WebSocket. `session` connects that to the standard streams, which
 //! `terminal` reads and writes. If the guest migrates, the console is opened again on its new node.
 
+pub(super) mod copy;
 mod escape;
 mod session;
 mod terminal;
@@ -16,6 +17,7 @@ use peerage_api::guests::Guest;
 use peerage_api::guests::consoles::{
     ConsoleKind, ConsoleRequest, OpenGuestConsole, OpenNodeShell, console_error,
 };
+use peerage_api::guests::guest_agent::{OpenGuestAgent, uses_guest_agent};
 use peerage_api::{ApiError, Operation};
 use tokio::time::sleep;
 
@@ -72,7 +74,7 @@ pub struct ShellArgs {
 
 #[derive(Debug, Args)]
 struct StreamArgs {
-    /// Give the command a terminal; its stderr then goes to stdout
+    /// Give the command a terminal, except in a VM; its stderr then goes to stdout
     #[arg(long, short)]
     tty: bool,
     /// Do not read stdin, as in a loop that reads it
@@ -118,6 +120,18 @@ pub(crate) async fn exec_in_guest(
     let request = ConsoleRequest { command: args.command, ..ConsoleRequest::default() };
     let running = async {
         let guest = guest?;
+        if uses_guest_agent(guest.engine) {
+            let request = ConsoleRequest { keyboard: io::stdin().is_terminal(), ..request };
+            return attach(
+                &agent_of(&guest),
+                &guest.full_name(),
+                request,
+                args.streams,
+                client,
+                console,
+            )
+            .await;
+        }
         let operation = operation_for(&guest, request.console)?;
         attach(&operation, &guest.full_name(), request, args.streams, client, console).await
     };
@@ -148,12 +162,22 @@ fn operation_for(guest: &Guest, kind: ConsoleKind) -> Result<OpenGuestConsole, A
     })
 }
 
+fn agent_of(guest: &Guest) -> OpenGuestAgent {
+    OpenGuestAgent { node: guest.node_id.clone(), engine: guest.engine, key: guest.key.clone() }
+}
+
 /// The request that opens a console.
 trait ConsoleOperation: Operation<Answer = Duplex> + Clone {
     fn set_node(&mut self, node: String);
 }
 
 impl ConsoleOperation for OpenGuestConsole {
+    fn set_node(&mut self, node: String) {
+        self.node = node;
+    }
+}
+
+impl ConsoleOperation for OpenGuestAgent {
     fn set_node(&mut self, node: String) {
         self.node = node;
     }

@@ -174,11 +174,11 @@ async fn receive_output(
     }
 }
 
-fn io_error(action: &str, error: &io::Error) -> ApiError {
+pub(super) fn io_error(action: &str, error: &io::Error) -> ApiError {
     ApiError::new(ErrorCode::Failed, format!("{action}: {error}"))
 }
 
-fn disconnect_error(error: SocketError) -> ApiError {
+pub(super) fn disconnect_error(error: SocketError) -> ApiError {
     ApiError::new(
         ErrorCode::Unreachable,
         format!("the console was cut off from the agent: {error}"),

@@ -1,4 +1,4 @@
-//! Handlers for the consoles of guests and for the shell of a node.
+//! Handlers for the consoles of guests, for their guest agents, and for the shell of a node.
 //!
 //! Each agent on the way relays the messages, and keeps checking the caller's privileges. The
 //! guest's node also records the console as a task.
@@ -12,7 +12,9 @@ use peerage_access_proto::{Caller, Privilege, Requirement, Resource};
 use peerage_api::duplex::{Control, Message, ProtocolError};
 use peerage_api::guests::consoles::{
     ConsoleRequest, GuestConsole, ListConsoles, OpenGuestConsole, OpenNodeShell, console_error,
+    guest_agent_error,
 };
+use peerage_api::guests::guest_agent::{FileTransfer, OpenGuestAgent};
 use peerage_api::{ApiError, ApiResult, ErrorCode, Operation as _};
 use peerage_console::{MessageSocket, RelayEnd, Role, SocketError, Traffic, relay};
 use peerage_helper::ConsoleTarget;
@@ -52,13 +54,20 @@ impl Serve<ListConsoles> for Agent {
 impl Serve<OpenGuestConsole> for Agent {
     async fn serve(&self, caller: &Caller, request: OpenGuestConsole) -> ApiResult<DuplexReply> {
         let OpenGuestConsole { node, engine, key } = request;
-        self.prepare_console(caller, &node, Some(GuestKey { engine, key }))
+        self.prepare_console(caller, &node, Some(GuestKey { engine, key }), Privilege::GuestConsole)
+    }
+}
+
+impl Serve<OpenGuestAgent> for Agent {
+    async fn serve(&self, caller: &Caller, request: OpenGuestAgent) -> ApiResult<DuplexReply> {
+        let OpenGuestAgent { node, engine, key } = request;
+        self.prepare_console(caller, &node, Some(GuestKey { engine, key }), Privilege::GuestAgent)
     }
 }
 
 impl Serve<OpenNodeShell> for Agent {
     async fn serve(&self, caller: &Caller, request: OpenNodeShell) -> ApiResult<DuplexReply> {
-        self.prepare_console(caller, &request.node, None)
+        self.prepare_console(caller, &request.node, None, Privilege::NodeShell)
     }
 }
 
@@ -74,6 +83,7 @@ impl Agent {
         caller: &Caller,
         node: &str,
         guest: Option<GuestKey>,
+        privilege: Privilege,
     ) -> ApiResult<DuplexReply> {
         let other = match self.resolve_target(node)? {
             Target::Here => None,
@@ -85,6 +95,7 @@ impl Agent {
             node_id: other.as_ref().map_or_else(|| self.id(), |member| member.id.to_string()),
             has_host_access: AtomicBool::new(guest.is_none()),
             guest,
+            privilege,
         };
         session.authorize()?;
         Ok(DuplexReply {
@@ -103,11 +114,17 @@ struct ConsoleSession {
     node_id: String,
     /// `None` for the node's own shell.
     guest: Option<GuestKey>,
+    /// The privilege of the operation that has opened it.
+    privilege: Privilege,
     /// Whether the console gives access to the host, so that it needs `node.shell` too.
     has_host_access: AtomicBool,
 }
 
 impl ConsoleSession {
+    fn uses_guest_agent(&self) -> bool {
+        self.privilege == Privilege::GuestAgent
+    }
+
     fn require(&self, requirement: Requirement<'_>) -> ApiResult<()> {
         authorize(&self.agent.sign_in.rights().policy_for(&self.caller), &self.caller, requirement)
     }
@@ -119,6 +136,9 @@ impl ConsoleSession {
     fn authorize(&self) -> ApiResult<()> {
         if let Some(GuestKey { engine, key }) = &self.guest {
             let guest = Resource::Guest { node: &self.node_id, engine: engine.as_str(), key };
+            if self.uses_guest_agent() {
+                return self.agent.authorize_guest_agent(&self.caller, guest);
+            }
             self.require(Privilege::GuestConsole.on(guest))?;
             // A rule that hides a guest also hides its console.
             self.require(Privilege::GuestAudit.on(guest))?;
@@ -155,7 +175,9 @@ impl ConsoleSession {
 
         let socket = client.socket.clone();
         let end = self.open_here(client, request).await;
+        // A client that followed the VM would run its command twice.
         if let Some(node) = self.migrated_to()
+            && !self.uses_guest_agent()
             && !matches!(end, Ok(RelayEnd::Client(_)))
         {
             socket.send(Control::Moved { node: node.to_string() }).await;
@@ -179,6 +201,10 @@ impl ConsoleSession {
         let node = self.node_id.clone();
         let name = other.name.clone();
         let upstream = match self.guest.clone() {
+            Some(GuestKey { engine, key }) if self.uses_guest_agent() => {
+                let operation = OpenGuestAgent { node, engine, key };
+                agent.open_duplex(caller, other, &operation, Traffic::Interactive).await?
+            }
             Some(GuestKey { engine, key }) => {
                 let operation = OpenGuestConsole { node, engine, key };
                 agent.open_duplex(caller, other, &operation, Traffic::Interactive).await?
@@ -205,9 +231,20 @@ impl ConsoleSession {
         request: ConsoleRequest,
     ) -> ApiResult<RelayEnd> {
         let agent = &self.agent;
-        let has_command = !request.command.is_empty();
+        let has_command = !request.command.is_empty() || request.file.is_some();
         // The command is not recorded, since it can contain a secret.
         let (record, target) = match &self.guest {
+            Some(key) if self.uses_guest_agent() => {
+                let (name, guest, configured_path) = agent.guests.find_guest_agent(key).await?;
+                let action = match request.file {
+                    Some(FileTransfer::Read { .. }) => "guest.download",
+                    Some(FileTransfer::Write { .. }) => "guest.upload",
+                    None => "guest.exec",
+                };
+                let record =
+                    TaskRecord::new(action, &name, format!("guest/{}/{}", key.engine, key.key));
+                (record, ConsoleTarget::GuestAgent { guest, configured_path })
+            }
             Some(guest) => {
                 // A console that follows a fast migration can arrive before this node lists the VM.
                 if guest.engine == Engine::Libvirt && self.migrated_to().is_none() {
@@ -227,15 +264,16 @@ impl ConsoleSession {
             }
         };
 
-        let privilege =
-            if self.guest.is_some() { Privilege::GuestConsole } else { Privilege::NodeShell };
         let record = record.by(&agent.caller_label(&self.caller));
-        let spec = JobSpec::cancellable(record, privilege, CANCEL_EFFECT);
+        let spec = JobSpec::cancellable(record, self.privilege, CANCEL_EFFECT);
         let job = agent.jobs().begin(spec.owned_by(&self.caller));
 
         let session = async {
-            let socket =
-                agent.guests.helper().open_console(target, request).await.map_err(console_error)?;
+            let socket = match agent.guests.helper().open_console(target, request).await {
+                Ok(socket) => socket,
+                Err(error) if self.uses_guest_agent() => return Err(guest_agent_error(error)),
+                Err(error) => return Err(console_error(error)),
+            };
             let upstream = MessageSocket::new(socket, Role::Client).await;
             match self.relay(client, upstream, Some(job.id()), job.cancelled()).await? {
                 RelayEnd::Upstream(_) => {

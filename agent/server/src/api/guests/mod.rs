@@ -8,6 +8,7 @@ mod engine_actions;
 mod images;
 mod maintenance;
 mod migration;
+mod password;
 mod power;
 mod query;
 mod snapshots;

@@ -18,6 +18,7 @@ mod job;
 mod node_choice;
 mod offers;
 mod passthrough;
+mod password;
 mod recover;
 mod remove;
 mod replication;
@@ -65,6 +66,7 @@ pub(super) fn routes() -> Router<Agent> {
             &vm_route("clone"),
             get(create::clone::show_form).post(create::clone::review_or_clone),
         )
+        .route(&vm_route("password"), get(password::show_form).post(password::set_password))
         .route(&vm_route("remove"), get(remove::show_form).post(remove::remove_vm))
         .route(
             &vm_route("snapshots"),

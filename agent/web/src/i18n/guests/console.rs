@@ -37,6 +37,11 @@ texts! {
         needs_script:
             "The console needs JavaScript. In a terminal, use `peerage guest console` or `peerage node shell`.",
             "主控台需要 JavaScript。在終端機中可使用 `peerage guest console` 或 `peerage node shell`。";
+        reset_password: "Reset password", "重設密碼";
+        password_needs_agent: "The VM must be running, with the QEMU guest agent installed.", "虛擬機必須正在執行，且已安裝 QEMU 客體代理程式。";
+        account: "Account in the VM", "虛擬機內的帳號";
+        account_help: "Such as root, debian or Administrator", "例如 root、debian 或 Administrator";
+        password_is_set(&str): |user| format!("The password of {user} was set."), |user| format!("已設定 {user} 的密碼。");
         missing(&str, &str):
             |library, node| format!("This console needs {library}, which is not installed on {node}."),
             |library, node| format!("此主控台需要 {library}，但 {node} 尚未安裝。");

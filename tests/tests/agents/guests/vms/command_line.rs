@@ -42,6 +42,8 @@ const COMMANDS: &[(&str, Takes)] = &[
     ("guest logs", One("{}")),
     ("guest console", One("{}")),
     ("guest exec", One("{} true")),
+    ("guest copy", One("{}:/etc/hostname /dev/null")),
+    ("guest passwd", One("{} root --password-stdin")),
     ("guest start", Selection("{} --dry-run")),
     ("guest stop", Reports("{}")),
     ("guest restart", Selection("{} --dry-run")),

@@ -100,6 +100,10 @@ fn command_passes_its_streams(other: &Host, guest: &str) {
         assert_eq!(exec(other, guest, "sleep 600 & echo hi").assert_exit(0).stdout, "hi\n");
     }
     other.shell(&format!("head -c 2000000 /dev/urandom >/run/data; peerage guest exec {guest} -- busybox cat </run/data | cmp - /run/data"));
+    let add_tools =
+        "for tool in cat chmod mktemp mv rm wc; do busybox ln -sf busybox /bin/$tool; done";
+    exec(other, guest, add_tools).assert_exit(0);
+    other.shell(&format!("peerage guest copy /bin/true {guest}:/tmp && peerage guest copy {guest}:/tmp/true /run/copy && cmp /bin/true /run/copy"));
     let missing = other.cli(&["guest", "exec", guest, "no-such-program"]);
     assert!(
         [126, 127, 255].contains(&missing.code) && missing.stdout.len() + missing.stderr.len() > 0,

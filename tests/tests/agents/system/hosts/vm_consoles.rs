@@ -109,7 +109,12 @@ fn cli_attaches_to_the_serial_port(host: &Host, other: &Host) {
     other
         .cli(&["guest", "exec", "pve-1/vm", "id"])
         .assert_exit(255)
-        .assert_stderr_contains(&["serial console"]);
+        .assert_stderr_contains(&["helper allow guest-agent"]);
+    host.cli(&["helper", "allow", "guest-agent", "--yes"]).assert_exit(0);
+    other
+        .cli(&["guest", "exec", "pve-1/vm", "id"])
+        .assert_exit(255)
+        .assert_stderr_contains(&["no channel for a guest agent"]);
     host.run_engine_command(peerage_tests::hosts::ENGINES[3].create);
     other.wait_for_guest("libvirt", "one", |it| it["state"] == "running");
     refused("pve-1/one", "<serial type='pty'/>");

@@ -18,6 +18,7 @@ use crate::guests::vms::details::{
 use crate::guests::vms::fields::item_label;
 use crate::guests::vms::job::fetch_job_warnings;
 use crate::guests::vms::passthrough::may_pass_devices;
+use crate::guests::vms::password::may_set_password;
 use crate::guests::vms::target::VmView;
 use crate::guests::vms::widgets::render_warnings;
 use crate::guests::vms::{failover, startup};
@@ -162,15 +163,19 @@ fn render_header_buttons(page: &VmView, may_modify: bool) -> Markup {
 pub(crate) fn render_vm_menu(view: &View, guest: &Guest) -> Markup {
     let labels = &view.messages().vms;
     let url = guest_url(guest);
-    let may_modify = view.is_allowed(Privilege::GuestModify.on(guest.resource()));
-    let may_clone = view.is_allowed(Privilege::GuestClone.on(guest.resource()))
+    let may_modify =
+        guest.is_manageable() && view.is_allowed(Privilege::GuestModify.on(guest.resource()));
+    let offers_password = may_set_password(view, guest);
+    let may_clone = guest.is_manageable()
+        && view.is_allowed(Privilege::GuestClone.on(guest.resource()))
         && view.can_create_vm_on(&guest.node_id);
     html! {
-        @if guest.is_manageable() && (may_clone || may_modify) {
+        @if may_clone || may_modify || offers_password {
             details.pop #vm-menu {
                 summary.btn.caret { (view.messages().shell.more) }
                 div {
                     @if may_clone { a href={ (url) "/clone" } { (labels.clone) } }
+                    @if offers_password { a href={ (url) "/password" } { (view.messages().console.reset_password) } }
                     @if may_modify {
                         a href={ (url) "/hardware/name" } { (view.messages().vm_changes.rename) }
                         a href={ (url) "/hardware/notes" } { (view.messages().vm_changes.edit_notes) }

@@ -1,5 +1,5 @@
-//! Addresses from guest agents, through real libvirt and QEMU. The guest only opens the channel, and a
-//! mock on the channel's socket answers as QEMU's qga/qapi-schema.json describes.
+//! Guest agents, through real libvirt and QEMU. The guest only opens the channel. On the channel's
+//! socket answers either the real qemu-ga, in the test's host, or a mock of QEMU's qga/qapi-schema.json.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixListener;
@@ -9,6 +9,8 @@ use std::{fs, thread};
 use peerage_tests::hosts::{Host, HostKit, Site};
 use peerage_tests::wait::{LATER, eventually};
 use serde_json::{Value, json};
+
+use crate::system::hosts::vms::site::{prints, refuses, run, wait_for};
 
 const MAC: &str = "52:54:00:00:00:07";
 
@@ -30,9 +32,8 @@ const BOOT_SECTOR: [&[u8]; 13] = [
 ];
 const PORT_OPEN: [u8; 8] = [1, 0, 0, 0, 6, 0, 1, 0];
 
-/// Starts a VM whose agent sends these lists of interfaces in turn, and then only answers pings.
-/// The receiver gets a message for each request for a list.
-fn start_vm(host: &Host, name: &str, before_boot: &str, lists: Vec<Value>) -> Receiver<()> {
+/// Starts a VM paused. Once it is resumed, libvirt connects to whatever listens at /srv/NAME.sock.
+fn start_paused_vm(host: &Host, name: &str) {
     let mut disk = BOOT_SECTOR.concat();
     disk.resize(1 << 20, 0);
     disk[256..264].copy_from_slice(&PORT_OPEN);
@@ -51,6 +52,12 @@ fn start_vm(host: &Host, name: &str, before_boot: &str, lists: Vec<Value>) -> Re
     host.shell(&format!(
         "virsh define /srv/vm.xml; virsh start --paused {name}; rm /srv/{name}.sock"
     ));
+}
+
+/// Starts a VM whose agent sends these lists of interfaces in turn, and then only answers pings.
+/// The receiver gets a message for each request for a list.
+fn start_vm(host: &Host, name: &str, before_boot: &str, lists: Vec<Value>) -> Receiver<()> {
+    start_paused_vm(host, name);
     let listener = UnixListener::bind(host.path(&format!("/srv/{name}.sock"))).unwrap();
     listener.set_nonblocking(true).unwrap();
     host.shell(&format!("{before_boot}; virsh resume {name}"));
@@ -122,4 +129,78 @@ fn only_leases_of_own_cards_are_listed_and_a_silent_agent_blocks_nothing() {
     host.shell("virsh destroy web; virsh destroy silent");
     host.wait_for_guest("libvirt", "web", |it| it["addresses"] == json!([]));
     assert!(unmanaged.try_recv().is_err(), "the agent of another VM was asked");
+}
+
+#[test]
+fn real_agent_runs_commands_copies_files_and_sets_passwords() {
+    let Some(kit) = HostKit::with_engines() else { return };
+    let program =
+        std::env::var("PEERAGE_QEMU_GA").expect("`tests/run --long` sets PEERAGE_QEMU_GA");
+    let site = Site::with_cluster(&kit, 1);
+    let host = &site[0];
+    fs::copy(program, host.path("/srv/qemu-ga")).unwrap();
+    // The host shares its kernel, so the agent must not freeze a file system or set the clock.
+    let start_agent = |name: &str, also_blocked: &str| {
+        start_paused_vm(host, name);
+        let blocked = format!(
+            "guest-fsfreeze-freeze,guest-fsfreeze-freeze-list,guest-set-time{also_blocked}"
+        );
+        run(
+            host,
+            &format!(
+                "systemd-run -u {name}-agent /srv/qemu-ga -m unix-listen -p /srv/{name}.sock -t /run -b {blocked}"
+            ),
+        );
+        wait_for(host, &format!("test -S /srv/{name}.sock && virsh resume {name}"), "resumed");
+        wait_for(
+            host,
+            &format!(r#"virsh qemu-agent-command {name} '{{"execute": "guest-ping"}}'"#),
+            "return",
+        );
+        host.wait_for_guest("libvirt", name, |guest| guest["state"] == "running");
+    };
+    run(host, "peerage helper allow guests guest-agent --yes; useradd ada");
+    start_agent("web", "");
+
+    let script = "cat; echo err >/dev/stderr; exit 7";
+    let output =
+        host.run_with_stdin(&["peerage", "guest", "exec", "web", "sh", "-c", script], "in\n");
+    assert_eq!((output.code, &*output.stdout, &*output.stderr), (7, "in\n", "err\n"));
+    prints(host, "peerage guest exec web -- sh -c 'kill -9 $$' || echo code $?", "code 137");
+    prints(host, "peerage guest exec web -- sh -c 'sleep 600 & echo started'", "started");
+    prints(
+        host,
+        "peerage guest exec web -- sh -c 'touch /run/begun; until [ -e /run/resumed ]; do sleep 0.1; done; echo went on' &
+        timeout 60 sh -c 'until [ -e /run/begun ]; do sleep 0.1; done'
+        virsh suspend web; sleep 2; virsh resume web; touch /run/resumed; wait $!",
+        "went on",
+    );
+    host.wait_for_guest("libvirt", "web", |guest| guest["state"] == "running");
+    // libvirt gives up on an agent whose response has 10 MB.
+    prints(host, "peerage guest exec web -- head -c 9000000 /dev/zero | wc -c", "9000000");
+    prints(host, "peerage guest exec web -- sh -c 'sleep 777 & yes' | head -1", "y");
+    wait_for(
+        host,
+        "echo $(pgrep -cfx 'sleep 777') $(ls -A /run | grep -c '^.peerage') left",
+        "0 0 left",
+    );
+
+    run(
+        host,
+        "cd /srv; head -c 1000000 /dev/urandom >data; peerage guest copy data web:/root
+        peerage guest copy web:/root/data copy; cmp data copy; cmp data /root/data
+        touch empty; peerage guest copy empty web:/root/; peerage guest copy web:/root/empty none; cmp empty none",
+    );
+    refuses(host, "peerage guest copy web:/missing /srv/copy", "No such file");
+
+    let set_password = "echo 'correct: horse' | peerage guest passwd --password-stdin";
+    prints(host, &format!("{set_password} web ada; passwd -S ada"), "ada P ");
+    refuses(host, &format!("{set_password} web bob"), "no such user");
+    assert!(!run(host, "journalctl --no-pager").contains("horse"));
+    run(host, "systemctl stop web-agent");
+    refuses(host, "peerage guest exec web id", "does not answer");
+
+    start_agent("rhel", ",guest-exec,guest-file-open");
+    refuses(host, "peerage guest exec rhel id", "does not allow guest-exec");
+    refuses(host, "peerage guest copy rhel:/etc/hostname /srv", "does not allow guest-file-open");
 }
