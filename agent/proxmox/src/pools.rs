@@ -2,7 +2,7 @@
 
 use peerage_api::ErrorCode;
 use peerage_api::access::pools::{
-    AddPool, AddPoolGuest, GetPool, ListPools, Pool, RemovePool, RemovePoolGuest, SetPool,
+    AddPool, AddPoolGuest, GetPool, ListPools, Pool, Quota, RemovePool, RemovePoolGuest, SetPool,
 };
 use peerage_api::guests::Guest;
 use serde_json::{Value, json};
@@ -48,8 +48,11 @@ pub(crate) async fn show(mut call: Call) -> Result<Data> {
 }
 
 pub(crate) async fn create(mut call: Call) -> Result<Data> {
-    let request =
-        AddPool { name: call.params.require("poolid")?, comment: call.params.text("comment") };
+    let request = AddPool {
+        name: call.params.require("poolid")?,
+        comment: call.params.text("comment"),
+        quota: Quota::default(),
+    };
     call.run(request).await?;
     call.agent.catch_up(&[]).await;
     reply(())
@@ -68,7 +71,13 @@ pub(crate) async fn change(mut call: Call) -> Result<Data> {
     }
 
     if let Some(comment) = call.params.0.remove("comment") {
-        call.run(SetPool { pool: pool.clone(), name: None, comment: Some(comment) }).await?;
+        call.run(SetPool {
+            pool: pool.clone(),
+            name: None,
+            comment: Some(comment),
+            quota: Quota::default(),
+        })
+        .await?;
     }
     for Guest { node_id: node, engine, key, .. } in guests {
         let pool = pool.clone();

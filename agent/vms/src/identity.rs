@@ -12,7 +12,7 @@ mod saved;
 
 use std::collections::BTreeSet;
 
-use peerage_access_proto::{AuditStamp, Grant, Subject};
+use peerage_access_proto::{Allocation, AuditStamp, Grant, Subject};
 use peerage_api::ApiError;
 use peerage_backups::jobs::BackupRecord;
 use peerage_backups::replication;
@@ -290,6 +290,7 @@ fn removal_edits(
         }
         edits.extend(replication::removed_guest_edits(replica, &guest.key));
         edits.extend(vmids::removed_guest_edits(replica, &guest.key));
+        edits.extend(Allocation::edit(replica, &guest.key, None));
         edits.extend(peerage_firewall::removed_guest_edits(replica, &guest.key));
         let forwards =
             PortForward::all(replica).into_iter().filter(|forward| forward.guest == guest.key);

@@ -19,6 +19,7 @@ use peerage_types::id::{GrantId, NodeId, PoolId};
 use super::Vms;
 use super::identity::{commit_edits, guest_key};
 use super::job::{CANCEL_EFFECT, vm_task};
+use super::quota::allocation_of;
 use super::worker::{failed, into_vm};
 
 /// An import that has been authorized and planned.
@@ -56,6 +57,13 @@ pub struct Inheritance {
     pub firewall: Vec<Rule>,
 }
 
+impl Inheritance {
+    /// Returns the pool that the VM becomes a member of. A second copy joins none.
+    pub fn joined_pool(&self) -> Option<PoolId> {
+        self.pool.filter(|_| self.gets_grants)
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum InheritedPart {
     DenyRules,
@@ -88,14 +96,20 @@ impl Vms {
                 macs: plan.nets.iter().map(|nic| nic.mac.clone()).collect(),
                 tags: inheritance.tags.clone(),
             };
-            let work =
-                run(VmRequest::Import(ImportRequest::Create(order.into())), context, job.clone());
+            let request = VmRequest::Import(ImportRequest::Create(order.into()));
+            let work = run(request.clone(), context, job.clone());
             async move {
+                let is_dry_run = false;
+                let claim =
+                    vms.admit(&request, &plan, inheritance.joined_pool(), is_dry_run).await?;
                 let task = reservation.task.clone();
                 vms.reserve(reservation).await?;
                 let vmid = peerage_inventory::vmids::from_tags(&inheritance.tags);
                 let vmid = vms.keep_vmid(&plan.id, vmid, &job).await;
                 let imported = vms.import(&plan.id, inheritance, work).await;
+                if let Ok(vm) = &imported {
+                    vms.record_size(&vm.id, allocation_of(vm), claim).await;
+                }
                 drop(vmid);
                 vms.sync_vmids().await;
                 vms.release_reservations(Some(task)).await;

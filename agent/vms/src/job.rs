@@ -19,6 +19,7 @@ use peerage_types::id::PoolId;
 
 use super::Vms;
 use super::identity::{Restoration, guest_key};
+use super::quota::{QuotaClaim, allocation_of};
 use super::sentences::describe_success;
 use super::vmids::VmidReservation;
 use super::worker::{failed, into_vm};
@@ -44,6 +45,8 @@ pub struct JobExtras {
     pub follow_up: Option<FollowUp>,
     /// The VMID of a new guest.
     pub vmid: Option<VmidReservation>,
+    /// What the job adds to a pool that has a quota.
+    pub claim: Option<QuotaClaim>,
 }
 
 pub(super) const CANCEL_EFFECT: &str =
@@ -105,7 +108,7 @@ impl Vms {
         self,
         mut request: VmRequest,
         context: VmContext,
-        JobExtras { pool, tags, restoration, follow_up, vmid: mut _vmid, .. }: JobExtras,
+        JobExtras { pool, tags, restoration, follow_up, vmid: mut _vmid, claim, .. }: JobExtras,
         user: String,
         job: JobContext,
     ) -> Result<Completion<VmResult>, ApiError> {
@@ -150,6 +153,7 @@ impl Vms {
         } else if let Some(pool) = pool {
             self.join_pool(&vm.id, pool).await?;
         }
+        self.record_size(&vm.id, allocation_of(&vm), claim).await;
         if !tags.is_empty() {
             self.add_tags(&vm.id, tags).await?;
         }

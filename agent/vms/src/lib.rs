@@ -18,6 +18,7 @@ mod migration;
 mod migration_options;
 mod owner_checks;
 mod pending;
+mod quota;
 mod record_keys;
 mod recovery;
 mod replication;
@@ -44,6 +45,7 @@ pub use self::job::{FollowUp, JobExtras};
 use self::migration::WeakVms;
 pub use self::migration::{Delivery, MigrationOrder, Search};
 pub use self::migration_options::MigrationOptions;
+pub use self::quota::{QuotaClaim, allocation_of};
 pub use self::settings::{VmNetwork, VmSettings};
 pub use self::vmids::VmidReservation;
 pub use self::worker::{unexpected_outcome, vm_error};
@@ -62,6 +64,7 @@ struct Shared {
     firewall: firewall::FirewallState,
     health: health::HealthState,
     query_limits: worker::QueryLimits,
+    quota: quota::QuotaState,
     recovery: recovery::RecoveryState,
     /// Guards the file of the restores that are not finished.
     pending_restorations: tokio::sync::Mutex<()>,
@@ -83,6 +86,7 @@ impl Vms {
             firewall: firewall::FirewallState::default(),
             health: health::HealthState::default(),
             query_limits: worker::QueryLimits::default(),
+            quota: quota::QuotaState::default(),
             recovery: recovery::RecoveryState::default(),
             pending_restorations: tokio::sync::Mutex::default(),
             migrations: migration::Tracker::default(),

@@ -14,6 +14,7 @@ use peerage_jobs::{Completion, JobContext, JobSpec};
 
 use super::Vms;
 use super::job::guest_task;
+use super::quota::{QuotaClaim, allocation_of};
 use super::worker::{failed, into_vm, unexpected_outcome, vm_error};
 
 const CANCEL_REMEDY: &str =
@@ -74,7 +75,7 @@ impl Vms {
         user: &str,
     ) -> Result<String, ApiError> {
         // Refuse an impossible change before a task is recorded for it.
-        self.check_snapshot_change(&guest, &change).await?;
+        let claim = self.check_snapshot_change(&guest, &change).await?;
 
         let name = &guest.name;
         let snapshot = change.name();
@@ -94,24 +95,26 @@ impl Vms {
         let vms = self.clone();
         let spec = JobSpec::uncancellable(task, Privilege::GuestSnapshot, CANCEL_REMEDY);
         let job = self.0.guests.jobs().start(spec, |job| async move {
-            vms.run_snapshot_job(&guest, change, &job).await?;
+            vms.run_snapshot_job(&guest, change, claim, &job).await?;
             vms.0.guests.add_history(&guest.full_key(), summary.clone());
             Ok(Completion::ok(summary, ()).stored())
         });
         Ok(job.saved_id().await)
     }
 
+    /// Returns the claim of a rollback that enlarges a guest under a quota.
     async fn check_snapshot_change(
         &self,
         guest: &Guest,
         change: &SnapshotChange,
-    ) -> Result<(), ApiError> {
+    ) -> Result<Option<QuotaClaim>, ApiError> {
         if let Some(id) = vm_id(guest) {
-            self.plan_snapshot_change(id, change.clone()).await?;
-        } else {
-            let snapshots = self.list_snapshots(guest).await?;
-            snapshots.check(change).map_err(vm_error)?;
+            let plan = self.plan_snapshot_change(id.clone(), change.clone()).await?;
+            let request = VmRequest::ChangeSnapshots(id, change.clone());
+            let is_dry_run = false;
+            return self.admit(&request, &plan, None, is_dry_run).await;
         }
+        self.list_snapshots(guest).await?.check(change).map_err(vm_error)?;
 
         if let SnapshotChange::Add { description, .. } = change
             && guest.engine == Engine::Incus
@@ -121,13 +124,14 @@ impl Vms {
             let message = "Incus takes no description for a snapshot: leave it out";
             return Err(ApiError::new(ErrorCode::Refused, message));
         }
-        Ok(())
+        Ok(None)
     }
 
     async fn run_snapshot_job(
         &self,
         guest: &Guest,
         change: SnapshotChange,
+        claim: Option<QuotaClaim>,
         job: &JobContext,
     ) -> Result<(), ApiError> {
         let was_running = !guest.state.is_off();
@@ -135,7 +139,9 @@ impl Vms {
         let runs_afterwards = if let Some(id) = vm_id(guest) {
             let context = self.settings().await?.context();
             let outcome = self.run(VmRequest::ChangeSnapshots(id, change), context, job).await?;
-            into_vm(outcome)?.running
+            let vm = into_vm(outcome)?;
+            self.record_size(&vm.id, allocation_of(&vm), claim).await;
+            vm.running
         } else {
             let operation = GuestOperation::ChangeSnapshots(EngineSnapshot {
                 guest: guest.into(),

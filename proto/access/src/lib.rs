@@ -42,7 +42,10 @@ pub use caller::{
 };
 pub use grant::{Grant, Grantee, REASON_CHARS_MAX};
 pub use names::{ACCESS_NAME_CHARS_MAX, BadName, Name, access_name, same_name};
-pub use pool::{ExpectedVm, POOLS_MAX, Pool, PoolEntry, Pools};
+pub use pool::{
+    Allocation, Claim, ExpectedVm, LimitKind, POOLS_MAX, Pool, PoolEntry, PoolUsage, Pools, Quota,
+    QuotaError,
+};
 pub use privilege::{ParsePrivilegeError, Privilege, PrivilegeArea, Requirement};
 pub use privilege_set::PrivilegeSet;
 pub use realm::{

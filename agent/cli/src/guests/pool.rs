@@ -1,11 +1,12 @@
 //! `peerage pool`, which manages pools and the guests in them.
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use peerage_api::access::pools::{
-    AddPool, AddPoolGuest, GetPool, ListPools, Pool, PoolGuest, PoolMove, RemovePool,
+    AddPool, AddPoolGuest, GetPool, ListPools, Pool, PoolGuest, PoolMove, Quota, RemovePool,
     RemovePoolGuest, SetPool, pool_path,
 };
 use peerage_api::guests::GuestName;
+use peerage_api::guests::vms::ByteSize;
 use peerage_api::{ApiError, ErrorCode};
 
 use super::batch::{GuestReport, Reports};
@@ -16,6 +17,7 @@ use crate::completion::{guest_completer, pool_completer};
 use crate::output::confirm::Confirmation;
 use crate::output::details::print_details;
 use crate::output::table::Table;
+use crate::output::text::{UNKNOWN, format_size};
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Subcommand)]
@@ -28,6 +30,8 @@ pub enum PoolCommand {
         /// A comment
         #[arg(long, value_name = "TEXT")]
         comment: Option<String>,
+        #[command(flatten)]
+        quota: QuotaArgs,
     },
     /// List the pools
     List,
@@ -37,7 +41,7 @@ pub enum PoolCommand {
         #[arg(add = pool_completer())]
         pool: String,
     },
-    /// Rename a pool, or change its comment; its permissions and backup jobs follow
+    /// Rename a pool, or change its comment or quota; its permissions and backup jobs follow
     Set {
         /// The pool's name or id
         #[arg(add = pool_completer())]
@@ -48,6 +52,8 @@ pub enum PoolCommand {
         /// A comment; an empty string removes it
         #[arg(long, value_name = "TEXT")]
         comment: Option<String>,
+        #[command(flatten)]
+        quota: QuotaArgs,
     },
     /// Put guests into a pool, whose permissions then apply to them
     AddGuest {
@@ -78,21 +84,49 @@ pub enum PoolCommand {
     },
 }
 
+#[derive(Debug, Args)]
+pub struct QuotaArgs {
+    /// The most cores of all its guests together; 0 for no limit
+    #[arg(long, value_name = "N")]
+    max_cores: Option<u64>,
+    /// The most memory of all its guests together, such as 64G; 0 for no limit
+    #[arg(long, value_name = "SIZE", value_parser = ByteSize::parse_memory)]
+    max_memory: Option<ByteSize>,
+    /// The most disk space of all its guests together, such as 2T; 0 for no limit
+    #[arg(long, value_name = "SIZE", value_parser = ByteSize::parse_disk)]
+    max_disk: Option<ByteSize>,
+}
+
+impl QuotaArgs {
+    fn to_quota(&self) -> Quota {
+        Quota {
+            cores: self.max_cores,
+            memory: self.max_memory.map(|size| size.0),
+            disk: self.max_disk.map(|size| size.0),
+        }
+    }
+}
+
 pub(crate) async fn run_pool_command(
     command: PoolCommand,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
     match command {
-        PoolCommand::Add { name, comment } => {
-            let pool = client.call(&AddPool { name, comment }).await?;
+        PoolCommand::Add { name, comment, quota } => {
+            let pool = client.call(&AddPool { name, comment, quota: quota.to_quota() }).await?;
             print_pool_result(&pool, "is added", console)
         }
         PoolCommand::List => list_pools(client, console).await,
         PoolCommand::Show { pool } => show_pool(&client.call(&GetPool { pool }).await?, console),
-        PoolCommand::Set { name: None, comment: None, .. } => nothing_to_change_error("pool"),
-        PoolCommand::Set { pool, name, comment } => {
-            let pool = client.call(&SetPool { pool, name, comment }).await?;
+        PoolCommand::Set { name: None, comment: None, quota, .. }
+            if quota.to_quota().is_empty() =>
+        {
+            nothing_to_change_error("pool")
+        }
+        PoolCommand::Set { pool, name, comment, quota } => {
+            let pool =
+                client.call(&SetPool { pool, name, comment, quota: quota.to_quota() }).await?;
             print_pool_result(&pool, "is changed", console)
         }
         PoolCommand::AddGuest { pool, guests, allow_move } => {
@@ -117,6 +151,26 @@ fn print_pool_result(pool: &Pool, outcome: &str, console: &mut Console) -> CliRe
     Ok(())
 }
 
+/// Formats the cores, the memory and the disks of a pool, each with its limit.
+fn format_usage(Pool { quota, usage, .. }: &Pool) -> [String; 3] {
+    let Some(used) = usage.map(|usage| usage.allocated) else {
+        return [UNKNOWN; 3].map(str::to_owned);
+    };
+    [
+        format_against_limit(used.cores, quota.cores, |cores| cores.to_string()),
+        format_against_limit(used.memory, quota.memory, format_size),
+        format_against_limit(used.disk, quota.disk, format_size),
+    ]
+}
+
+fn format_against_limit(used: u64, limit: Option<u64>, format: fn(u64) -> String) -> String {
+    match limit {
+        Some(limit) if used > limit => format!("{} of {} (over)", format(used), format(limit)),
+        Some(limit) => format!("{} of {}", format(used), format(limit)),
+        None => format(used),
+    }
+}
+
 async fn list_pools(client: &Client, console: &mut Console) -> CliResult {
     let pools = client.call(&ListPools {}).await?;
     for pool in &pools {
@@ -129,19 +183,25 @@ async fn list_pools(client: &Client, console: &mut Console) -> CliResult {
         console.print_info("no pools: `peerage pool add NAME` adds one");
         return Ok(());
     }
-    let mut table = Table::new(&["NAME", "GUESTS", "COMMENT"]);
+    let mut table = Table::new(&["NAME", "GUESTS", "CORES", "MEMORY", "DISK", "COMMENT"]);
     for pool in &pools {
         let count = pool.guests.len().to_string();
-        table.add_row([&pool.name, &count, pool.comment.as_deref().unwrap_or_default()]);
+        let [cores, memory, disk] = format_usage(pool);
+        let comment = pool.comment.as_deref().unwrap_or_default();
+        table.add_row([pool.name.as_str(), &count, &cores, &memory, &disk, comment]);
     }
     console.print_table(&table)
 }
 
 fn show_pool(pool: &Pool, console: &mut Console) -> CliResult {
+    let [cores, memory, disk] = format_usage(pool);
     let rows = [
         ("Name", pool.name.as_str()),
         ("Permission path", &pool_path(&pool.name)),
         ("Comment", pool.comment.as_deref().unwrap_or_default()),
+        ("Cores", &cores),
+        ("Memory", &memory),
+        ("Disk", &disk),
     ];
     print_details(pool, &rows, console)?;
     warn_of_conflicts(pool, console);
@@ -158,6 +218,11 @@ fn show_pool(pool: &Pool, console: &mut Console) -> CliResult {
     for guest in &pool.guests {
         let state = if guest.name.is_some() { guest.state.as_str() } else { "not listed" };
         table.add_row([&guest.node, guest.label(), guest.engine.as_str(), state]);
+    }
+    if let Some(count @ 1..) = pool.usage.map(|usage| usage.uncounted) {
+        console.print_info(format_args!(
+            "guests that do not count, since their size is unknown: {count}"
+        ));
     }
     console.print_line("")?;
     console.print_table(&table)

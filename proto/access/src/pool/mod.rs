@@ -9,6 +9,7 @@
 
 mod entry;
 mod expected;
+mod quota;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use serde_json::json;
 
 pub use self::entry::PoolEntry;
 pub use self::expected::ExpectedVm;
+pub use self::quota::{Allocation, Claim, LimitKind, PoolUsage, Quota, QuotaError};
 use super::names::{Name, Named, find_by_name_or_id, impl_named, resolve_name_conflicts};
 use super::record::{AuditStamp, COMMENT, NAME, REMOVED, Record, insert_or_remove, parse_field};
 use super::resource_path::pool_path;
@@ -39,6 +41,8 @@ pub struct Pool {
     pub name: Name,
     /// An administrator's comment.
     pub comment: Option<String>,
+    /// The most that its guests may have together.
+    pub quota: Quota,
     pub(super) removed: bool,
 }
 
@@ -53,9 +57,11 @@ impl Pool {
         id: PoolId,
         name: &str,
         comment: Option<&str>,
+        quota: Quota,
         stamp: &AuditStamp,
     ) -> (Path, Edit) {
         let mut edit = Edit::default();
+        quota.add_to_edit(Quota::default(), &mut edit);
         edit.set.insert(parse_field(NAME), json!(name));
         if let Some(comment) = comment.filter(|comment| !comment.is_empty()) {
             edit.set.insert(parse_field(COMMENT), json!(comment));
@@ -63,10 +69,16 @@ impl Pool {
         (record_path(id), stamp.stamp_creation(edit))
     }
 
-    /// Returns the edit that changes the name and the comment, unless nothing would change. An empty
-    /// comment removes it.
-    pub fn update_edit(&self, name: Option<&str>, comment: Option<&str>) -> Option<(Path, Edit)> {
+    /// Returns the edit that changes the name, the comment and the quota, unless nothing would
+    /// change. An empty comment removes it.
+    pub fn update_edit(
+        &self,
+        name: Option<&str>,
+        comment: Option<&str>,
+        quota: Quota,
+    ) -> Option<(Path, Edit)> {
         let mut edit = Edit::default();
+        quota.add_to_edit(self.quota, &mut edit);
         if let Some(name) = name.filter(|name| *name != self.name.shown) {
             edit.set.insert(parse_field(NAME), json!(name));
         }
@@ -93,6 +105,7 @@ impl Pool {
             id,
             name: Name::new(record.text(NAME).unwrap_or_default(), record.written_at(NAME)),
             comment: record.text(COMMENT),
+            quota: Quota::from_record(record),
             removed: record.is_set_by_any(REMOVED),
         }
     }

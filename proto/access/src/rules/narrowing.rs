@@ -8,7 +8,8 @@ use crate::record::{ROOT, Subject};
 
 /// The fields, and the beginnings of fields, that decide nobody's access. Those of a second factor count
 /// among them, because the response to its setup has the only copy of the recovery codes.
-const NEUTRAL_FIELDS: [&str; 6] = ["name", "comment", "mail", "totp", "recovery:", "step:"];
+const NEUTRAL_FIELDS: [&str; 7] =
+    ["name", "comment", "mail", "totp", "recovery:", "step:", "quota:"];
 
 /// The beginnings of the fields that put a user into a group, and a privilege into a role.
 const LIST_FIELDS: [&str; 2] = ["in:", "may:"];

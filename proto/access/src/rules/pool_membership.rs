@@ -174,8 +174,13 @@ impl Access {
 
         let mut edits = Vec::new();
         for pool in &pools {
-            let (path, mut edit) =
-                Pool::create_edit(pool.id, &pool.name.given, pool.comment.as_deref(), stamp);
+            let (path, mut edit) = Pool::create_edit(
+                pool.id,
+                &pool.name.given,
+                pool.comment.as_deref(),
+                pool.quota,
+                stamp,
+            );
             if pool.removed {
                 let (_, removal) = pool.remove_edit(stamp);
                 edit.set.extend(removal.set);

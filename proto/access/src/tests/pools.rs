@@ -11,9 +11,9 @@ use super::{
 };
 use crate::succession::replacement_edits;
 use crate::{
-    Access, ApiToken, AuditStamp, AuthMethod, BuiltInRole, Caller, Decision, Grant, Grantee, Pool,
-    Privilege, Resource, RestoredRules, SavedRule, Scope, Subject, Token, User, decide,
-    reused_vmid_edits,
+    Access, Allocation, ApiToken, AuditStamp, AuthMethod, BuiltInRole, Caller, Claim, Decision,
+    Grant, Grantee, LimitKind, Pool, Privilege, Quota, Resource, RestoredRules, SavedRule, Scope,
+    Subject, Token, User, decide, reused_vmid_edits,
 };
 
 const DEV: PoolId = PoolId([0xd1; 16]);
@@ -60,7 +60,7 @@ fn cluster() -> (Side, [NodeId; 3]) {
     let nodes = [1, 2, 3].map(|seed| side.add_member(seed, &format!("pve-{seed}")));
     side.add_user(ALICE, "alice");
     for (id, name) in [(DEV, "dev"), (PROD, "prod")] {
-        side.write_all([Pool::create_edit(id, name, None, &audit_stamp())]);
+        side.write_all([Pool::create_edit(id, name, None, Quota::default(), &audit_stamp())]);
     }
     (side, nodes)
 }
@@ -81,7 +81,7 @@ fn grant_reaches_a_member_on_its_hosts_only_and_survives_a_rename() {
     side.move_vm(first, Some(DEV));
     side.link_hosts(first, second);
     let dev = Access::of(&side.replica).pools().get(&DEV).unwrap().clone();
-    side.write_all(dev.update_edit(Some("staging"), None));
+    side.write_all(dev.update_edit(Some("staging"), None, Quota::default()));
     assert!(side.alice_may(Privilege::GuestConsole, first));
     assert!(side.alice_may(Privilege::GuestConsole, second));
     assert!(!side.alice_may(Privilege::GuestModify, second));
@@ -100,7 +100,7 @@ fn concurrent_moves_keep_all_deny_rules_and_no_grant() {
     for other_pool in [Some(PROD), None] {
         let (mut side, [first, second, _]) = cluster();
         let old = PoolId([0xd3; 16]);
-        side.write_all([Pool::create_edit(old, "old", None, &audit_stamp())]);
+        side.write_all([Pool::create_edit(old, "old", None, Quota::default(), &audit_stamp())]);
         side.move_vm(first, Some(old));
         side.link_hosts(first, second);
         side.add_rule(BuiltInRole::VmAdministrator, "/pools", false);
@@ -139,7 +139,13 @@ fn pool_removed_in_a_partition_keeps_a_concurrent_deny_rule_but_no_grant() {
     let mut other = split_from(&mut side);
     let dev = Access::of(&side.replica).pools().get(&DEV).unwrap().clone();
     side.write_all([dev.remove_edit(&audit_stamp())]);
-    side.write_all([Pool::create_edit(PoolId([9; 16]), "dev", None, &audit_stamp())]);
+    side.write_all([Pool::create_edit(
+        PoolId([9; 16]),
+        "dev",
+        None,
+        Quota::default(),
+        &audit_stamp(),
+    )]);
     other.add_rule(BuiltInRole::VmAdministrator, "/pools/dev", false);
     side.sync_with(&mut other);
     assert!(!side.alice_may(Privilege::GuestAudit, first));
@@ -351,5 +357,90 @@ fn copy_keeps_the_deny_rules_of_its_original_and_of_its_pool() {
             Resource::Guest { node: &second.to_string(), engine: "libvirt", key: &copy.key };
         let power = Privilege::GuestPower.on(target);
         assert!(!decide(&policy_of(&side), &user_caller(ALICE), power).allows(), "{path}");
+    }
+}
+
+impl Side {
+    fn set_quota(&mut self, quota: Quota) {
+        let access = Access::of(&self.replica);
+        self.write_all(access.pools().get(&DEV).unwrap().update_edit(None, None, quota));
+    }
+
+    fn quota(&self) -> Quota {
+        Access::of(&self.replica).pools().get(&DEV).unwrap().quota
+    }
+
+    /// Returns the cores that count in a pool, and the number of its guests of unknown size.
+    fn cores_of(&self, pool: PoolId, claims: &[Claim]) -> (u64, u32) {
+        let policy = policy_of(self);
+        let usage = policy.access.pool_usage(&self.replica, &policy.roster, claims);
+        let usage = usage.get(&pool).copied().unwrap_or_default();
+        (usage.allocated.cores, usage.uncounted)
+    }
+}
+
+#[test]
+fn limits_of_a_quota_merge_and_survive_other_edits_and_a_restore() {
+    let (mut side, _) = cluster();
+    side.set_quota(Quota { cores: Some(4), memory: Some(9), disk: None });
+    let mut other = split_from(&mut side);
+    side.set_quota(Quota { memory: Some(0), ..Quota::default() });
+    other.set_quota(Quota { disk: Some(7), ..Quota::default() });
+    // A node of 0.4 writes the same edit.
+    let dev = Access::of(&other.replica).pools().get(&DEV).unwrap().clone();
+    other.write_all(dev.update_edit(Some("lab"), Some("ours"), Quota::default()));
+    side.sync_with(&mut other);
+    assert_eq!(side.quota(), Quota { cores: Some(4), memory: None, disk: Some(7) });
+
+    let mut restored = partition_side(3);
+    restored.write_all(
+        Access::of(&side.replica).restore_pool_edits(&|_: &NodeId| None, &audit_stamp()),
+    );
+    assert_eq!(restored.quota(), side.quota());
+}
+
+#[test]
+fn guest_counts_once_in_each_of_its_pools_while_one_of_its_hosts_is_a_member() {
+    let (mut side, [_, second, third]) = cluster();
+    side.move_vm(second, Some(DEV));
+    assert_eq!(side.cores_of(DEV, &[]), (0, 1));
+    let size = Allocation { cores: 3, memory: 10, disk: 10 };
+    side.write_all(Allocation::edit(&side.replica, UUID, Some(size)));
+    side.move_vm(third, Some(DEV));
+    side.link_hosts(second, third);
+    assert_eq!(side.cores_of(DEV, &[]), (3, 0));
+
+    let mut other = split_from(&mut side);
+    side.move_vm(second, None);
+    other.move_vm(third, Some(PROD));
+    side.sync_with(&mut other);
+    assert_eq!([DEV, PROD].map(|pool| side.cores_of(pool, &[])), [(0, 0), (3, 0)]);
+
+    let claims = [Claim { node: third, id: 1, pools: [PROD].into(), growth: size }];
+    side.remove_member(second);
+    assert_eq!(side.cores_of(PROD, &claims), (6, 0));
+    side.remove_member(third);
+    assert_eq!(side.cores_of(PROD, &claims), (0, 0));
+}
+
+#[test]
+fn pool_over_one_limit_refuses_only_more_of_that() {
+    let (mut side, [first, ..]) = cluster();
+    side.move_vm(first, Some(DEV));
+    let size = Allocation { cores: 8, memory: 10, disk: 10 };
+    side.write_all(Allocation::edit(&side.replica, UUID, Some(size)));
+    side.set_quota(Quota { cores: Some(4), memory: Some(15), disk: None });
+
+    let policy = policy_of(&side);
+    let usage = policy.access.pool_usage(&side.replica, &policy.roster, &[]);
+    for (after, refusal) in [
+        (Allocation { cores: 7, memory: 15, disk: u64::MAX }, None),
+        (Allocation { cores: 9, ..size }, Some((LimitKind::Cores, 0))),
+        (Allocation { memory: 16, ..size }, Some((LimitKind::Memory, 5))),
+    ] {
+        let growth = after.growth_since(size);
+        let claim = Claim { node: first, id: 1, pools: [DEV].into(), growth };
+        let error = claim.check(&policy.access, &usage).err();
+        assert_eq!(error.map(|error| (error.kind, error.left)), refusal, "{after:?}");
     }
 }

@@ -3,7 +3,7 @@
 //! The handlers check the pool's path.
 
 use peerage_access_proto::{Access, GuestPools, Privilege, Requirement, Resource};
-pub use peerage_access_proto::{POOLS_PATH, pool_path};
+pub use peerage_access_proto::{Allocation, POOLS_PATH, PoolUsage, Quota, pool_path};
 use peerage_inventory::{Engine, State};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -23,6 +23,12 @@ pub struct Pool {
     pub id: String,
     /// Its comment. Null for a caller who may see only some of its guests.
     pub comment: Option<String>,
+    /// Its quota. It has no limits for a caller who may see only some of its guests.
+    #[serde(default)]
+    pub quota: Quota,
+    /// What counts towards its quota. Null for a caller who may see only some of its guests.
+    #[serde(default)]
+    pub usage: Option<PoolUsage>,
     /// Its guests, sorted by name.
     pub guests: Vec<PoolGuest>,
 }
@@ -109,6 +115,9 @@ pub struct AddPool {
     /// An optional comment.
     #[serde(default)]
     pub comment: Option<String>,
+    /// Its quota.
+    #[serde(default, skip_serializing_if = "Quota::is_empty")]
+    pub quota: Quota,
 }
 
 impl Operation for AddPool {
@@ -127,7 +136,7 @@ impl Operation for AddPool {
     }
 }
 
-/// Renames a pool, or changes its comment. Its permissions and backup jobs follow a new name.
+/// Renames a pool, or changes its comment or quota. Its permissions and backup jobs follow a new name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SetPool {
@@ -139,6 +148,9 @@ pub struct SetPool {
     /// The new comment; an empty string removes it.
     #[serde(default)]
     pub comment: Option<String>,
+    /// The limits to change, which needs `pool.modify` on `/pools`.
+    #[serde(default, skip_serializing_if = "Quota::is_empty")]
+    pub quota: Quota,
 }
 
 impl Operation for SetPool {

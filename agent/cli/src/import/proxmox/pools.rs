@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_api::ApiError;
-use peerage_api::access::pools::{AddPool, AddPoolGuest, ListPools, Pool};
+use peerage_api::access::pools::{AddPool, AddPoolGuest, ListPools, Pool, Quota};
 use peerage_api::guests::{Engine, Guest};
 
 use super::ConfigDir;
@@ -173,7 +173,11 @@ impl<'a> PoolImport<'a> {
             return Ok(is_imported);
         }
 
-        let request = AddPool { name: name.to_owned(), comment: Some(mark_comment(comment)) };
+        let request = AddPool {
+            name: name.to_owned(),
+            comment: Some(mark_comment(comment)),
+            quota: Quota::default(),
+        };
         if !report.send(&item, &request, self.client).await? {
             return Ok(false);
         }

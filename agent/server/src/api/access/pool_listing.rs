@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_access_proto::{Caller, Privilege, Resource};
+use peerage_access_proto::{Caller, Claim, Privilege, Resource};
 use peerage_api::ApiResult;
 use peerage_api::access::pools as api;
 use peerage_api::access::pools::{GetPool, ListPools, PoolGuest};
@@ -12,9 +12,12 @@ use peerage_inventory::State;
 use peerage_types::id::{NodeId, PoolId};
 
 use super::write::not_found_error;
+use crate::api::failure::read_replica;
 use crate::api::{Agent, List, Serve, VisibilityFilter};
 
 const AUDIT: Privilege = Privilege::GuestAudit;
+
+type UsageByPool = BTreeMap<PoolId, api::PoolUsage>;
 
 impl Serve<ListPools> for Agent {
     async fn serve(&self, caller: &Caller, _: ListPools) -> ApiResult<List<api::Pool>> {
@@ -35,10 +38,10 @@ impl Serve<GetPool> for Agent {
 }
 
 impl Agent {
-    /// Returns the pools at once, with what `tree` says of their guests.
+    /// Returns the pools at once, with what `tree` says of their guests, and without their usage.
     pub fn pools_of_tree(&self, caller: &Caller, tree: &[Branch]) -> Vec<api::Pool> {
         let guests: Vec<&Guest> = tree.iter().flat_map(|branch| &branch.guests).collect();
-        self.visibility_filter(caller).visible_pools(&guests)
+        self.visibility_filter(caller).visible_pools(&guests, None)
     }
 
     async fn fetch_pools(&self, caller: &Caller) -> Vec<api::Pool> {
@@ -47,13 +50,25 @@ impl Agent {
         if has_guests {
             tree = self.fetch_guest_tree(caller, &Target::default()).await;
         }
-        self.pools_of_tree(caller, &tree)
+        let visibility = self.visibility_filter(caller);
+        let guests: Vec<&Guest> = tree.iter().flat_map(|branch| &branch.guests).collect();
+        let usage = self.read_pool_usage(&visibility).await;
+        visibility.visible_pools(&guests, usage.as_ref())
+    }
+
+    async fn read_pool_usage(&self, visibility: &VisibilityFilter) -> Option<UsageByPool> {
+        let policy = visibility.policy.clone();
+        let membership = self.node.membership()?;
+        let read = read_replica(&membership, move |replica| {
+            policy.access.pool_usage(replica, &policy.roster, &Claim::all(replica))
+        });
+        read.await.ok()
     }
 }
 
 impl VisibilityFilter {
     /// Returns the pools that the caller may see, or of which the caller may see or manage something.
-    fn visible_pools(&self, guests: &[&Guest]) -> Vec<api::Pool> {
+    fn visible_pools(&self, guests: &[&Guest], usage: Option<&UsageByPool>) -> Vec<api::Pool> {
         let mut members = self.members_by_pool(guests);
         let mut pools = Vec::new();
         for pool in self.policy.access.pools().all() {
@@ -70,6 +85,10 @@ impl VisibilityFilter {
                 name: pool.name.shown.clone(),
                 id: pool.id.to_string(),
                 comment: pool.comment.clone().filter(|_| sees_pool),
+                quota: if sees_pool { pool.quota } else { api::Quota::default() },
+                usage: usage
+                    .filter(|_| sees_pool)
+                    .map(|usage| usage.get(&pool.id).copied().unwrap_or_default()),
                 guests,
             });
         }

@@ -3,16 +3,18 @@
 //! A move can change who may do what with the guest. It then needs `access.modify` wherever the same
 //! change would need it if it were made with grants, so it is no way around that privilege.
 
-use peerage_access_proto::{Caller, GuestPools, Policy, Privilege, Resource};
+use peerage_access_proto::{Allocation, Caller, GuestPools, Policy, Privilege, Resource};
 use peerage_api::access::pools::{AddPoolGuest, PoolMove, RemovePoolGuest};
-use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_api::guests::vms::{GetVm, VmId};
+use peerage_api::{ApiError, ApiResult, ErrorCause, ErrorCode};
 use peerage_inventory::{Engine, GuestKey};
 use peerage_node::replica::Edits;
 use peerage_types::id::{NodeId, PoolId};
+use peerage_vms::allocation_of;
 
-use super::pools::find_pool;
+use super::pools::{authorize_quota_change, find_pool};
 use super::write::commit_access_edits_unchecked;
-use crate::api::failure::refused_error;
+use crate::api::failure::{read_replica, refused_error, require_membership};
 use crate::api::{Agent, Serve, authorize};
 
 const MODIFY: Privilege = Privilege::PoolModify;
@@ -56,7 +58,15 @@ impl Serve<AddPoolGuest> for Agent {
             return Err(ApiError::new(ErrorCode::NotFound, message)
                 .hint("`peerage guest list` lists the guests"));
         }
-        self.move_guest(request).await
+
+        let Some((pool, id, size)) = self.size_for_quota(&request).await? else {
+            return self.move_guest(request).await;
+        };
+        let is_dry_run = false;
+        let claim = self.vms.claim_quota(&id, [pool].into(), size, is_dry_run).await?;
+        let moved = self.move_guest(request).await?;
+        self.vms.record_size(&id, size, claim).await;
+        Ok(moved)
     }
 }
 
@@ -75,6 +85,39 @@ impl Serve<RemovePoolGuest> for Agent {
 }
 
 impl Agent {
+    /// Authorizes a move. Returns the pool, the guest and its size, if that counts against a quota.
+    async fn size_for_quota(
+        &self,
+        request: &Move,
+    ) -> ApiResult<Option<(PoolId, VmId, Allocation)>> {
+        let Move { caller, node, guest, .. } = request;
+        let policy = self.sign_in.rights().policy();
+        let (Some(pool), _) = request.plan(&policy)? else { return Ok(None) };
+        let Ok(uuid) = guest.key.parse::<VmId>() else { return Ok(None) };
+        let before = policy.access.pools_of(*node, guest.engine, &guest.key).maybe;
+        let has_quota = policy.access.pools().get(&pool).is_some_and(|pool| !pool.quota.is_empty());
+        if !has_quota || before.contains(&pool) || !guest.engine.is_manageable(&guest.key) {
+            return Ok(None);
+        }
+
+        let query = GetVm { node: node.to_string(), uuid: uuid.clone() };
+        let error = match self.serve(caller, query).await {
+            Ok(vm) => return Ok(Some((pool, uuid, allocation_of(&vm)))),
+            Err(error) if error.cause == Some(ErrorCause::UnmanagedVm) => return Ok(None),
+            Err(error) => error,
+        };
+        // The record is kept up to date only while the guest is in a pool.
+        let key = guest.key.clone();
+        let membership = require_membership(&self.node)?;
+        match read_replica(&membership, move |replica| Allocation::recorded(replica, &key)).await? {
+            Some(size) if !before.is_empty() => Ok(Some((pool, uuid, size))),
+            _ => Err(error.hint(
+                "the pool's quota needs the guest's size: try again once its node answers, or \
+                 remove the quota for the move",
+            )),
+        }
+    }
+
     async fn move_guest(&self, request: Move) -> ApiResult<PoolMove> {
         let caller = request.caller.clone();
         let node = request.node.to_string();
@@ -124,6 +167,9 @@ impl Move {
             }
         }
 
+        if after.is_none() && !pool.quota.is_empty() {
+            authorize_quota_change(policy, &self.caller)?;
+        }
         self.authorize_rule_changes(policy, &before, after)?;
         Ok((after, access.move_guest_edits(self.node, &self.guest, after)))
     }

@@ -27,7 +27,7 @@ impl Serve<AddPool> for Agent {
         let id = PoolId(rand::random());
         let requester = caller.clone();
         let commit = commit_access_edits(self, caller, request, move |tx, request| {
-            let AddPool { name, comment } = request;
+            let AddPool { name, comment, quota } = request;
             authorize(tx.policy, &requester, MODIFY.on(Resource::Path(POOLS_PATH)))?;
             let pools = tx.access.pools();
             if pools.all().count() >= POOLS_MAX {
@@ -37,11 +37,19 @@ impl Serve<AddPool> for Agent {
 
             let taken = pools.all().map(|pool| pool.name.shown.as_str());
             let name = validate_new_name(&name, "pool", taken).at_field("name")?;
-            let edit = Pool::create_edit(id, &name, comment.as_deref(), tx.audit_stamp);
-            let comment = comment.filter(|comment| !comment.is_empty());
-            Ok((api::Pool { name, id: id.to_string(), comment, guests: Vec::new() }, vec![edit]))
+            let edit = Pool::create_edit(id, &name, comment.as_deref(), quota, tx.audit_stamp);
+            Ok((name, vec![edit]))
         });
-        Ok(commit.await?.0)
+        let (name, policy) = commit.await?;
+        let pool = policy.access.pools().get(&id).ok_or_else(|| not_found_error("pool", &name))?;
+        Ok(api::Pool {
+            name,
+            id: id.to_string(),
+            comment: pool.comment.clone(),
+            quota: pool.quota,
+            usage: Some(api::PoolUsage::default()),
+            guests: Vec::new(),
+        })
     }
 }
 
@@ -50,15 +58,18 @@ impl Serve<SetPool> for Agent {
         check_comment(request.comment.as_deref())?;
         let requester = caller.clone();
         let (id, _) = commit_access_edits(self, caller, request, move |tx, request| {
-            let SetPool { pool, name, comment } = request;
+            let SetPool { pool, name, comment, quota } = request;
             let pool = find_pool(tx.policy, &requester, &pool, MODIFY)?;
+            if !quota.is_empty() {
+                authorize_quota_change(tx.policy, &requester)?;
+            }
             let others = tx.access.pools().all().filter(|other| other.id != pool.id);
             let taken = others.map(|other| other.name.shown.as_str());
             let name = name
                 .map(|name| validate_new_name(&name, "pool", taken))
                 .transpose()
                 .at_field("name")?;
-            let edit = pool.update_edit(name.as_deref(), comment.as_deref());
+            let edit = pool.update_edit(name.as_deref(), comment.as_deref(), quota);
             Ok((pool.id, Vec::from_iter(edit)))
         })
         .await?;
@@ -71,6 +82,9 @@ impl Serve<RemovePool> for Agent {
         let requester = caller.clone();
         let commit = commit_access_edits(self, caller, request, move |tx, request| {
             let pool = find_pool(tx.policy, &requester, &request.pool, MODIFY)?;
+            if !pool.quota.is_empty() {
+                authorize_quota_change(tx.policy, &requester)?;
+            }
             let mut edits = revoke_edits(tx, &requester, pool)?;
             check_no_job(tx, pool)?;
             check_no_firewall_rule(tx, pool)?;
@@ -101,6 +115,13 @@ pub(super) fn find_pool<'p>(
     let pool = policy.access.pools().named(name).ok_or_else(|| not_found_error("pool", name))?;
     authorize(policy, caller, privilege.on(Resource::Path(&pool.path())))?;
     Ok(pool)
+}
+
+/// Checks that the caller may change or lift a quota, which the pool's own administrators may not.
+pub(super) fn authorize_quota_change(policy: &Policy, caller: &Caller) -> ApiResult<()> {
+    authorize(policy, caller, MODIFY.on(Resource::Path(POOLS_PATH))).map_err(|error| {
+        error.hint("this would change or lift a quota, so ask someone who manages all pools")
+    })
 }
 
 /// Without its pool, a rule of the Data Center would stop dropping anything for those guests.

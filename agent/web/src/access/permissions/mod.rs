@@ -13,6 +13,7 @@ mod grants;
 mod groups;
 mod layout;
 mod pool_actions;
+mod pool_quota;
 mod pools;
 mod realms;
 mod return_to;

@@ -2,10 +2,13 @@
 
 use axum::response::{IntoResponse as _, Redirect, Response};
 use peerage_api::ApiResult;
-use peerage_api::access::pools::{AddPool, AddPoolGuest, RemovePool, RemovePoolGuest, SetPool};
+use peerage_api::access::pools::{
+    AddPool, AddPoolGuest, Quota, RemovePool, RemovePoolGuest, SetPool,
+};
 use peerage_api::guests::GetGuest;
 
 use super::forms::SubmittedFields;
+use super::pool_quota;
 use super::return_to::PermissionsPage;
 use crate::menu::Page;
 use crate::view::View;
@@ -28,6 +31,9 @@ pub(super) async fn run_form_action(
     Some(match (action, submitted.return_page()) {
         (ADD, _) => add_pool(view, submitted).await,
         (SET, PermissionsPage::Pool(pool)) => set_pool(view, pool, submitted).await,
+        (pool_quota::FORM, PermissionsPage::Pool(pool)) => {
+            pool_quota::save(view, pool, submitted).await
+        }
         (REMOVE, PermissionsPage::Pool(pool)) => {
             let removed = view.call(RemovePool { pool }).await;
             removed.map(|_| Redirect::to(Page::Pools.path()).into_response())
@@ -49,14 +55,15 @@ pub(super) fn parse_guest(guest: &str) -> Option<GetGuest> {
 
 async fn add_pool(view: &View, submitted: &SubmittedFields) -> ApiResult<Response> {
     let name = submitted.non_empty_value("name").unwrap_or_default();
-    let pool = view.call(AddPool { name, comment: submitted.non_empty_value("comment") }).await?;
+    let comment = submitted.non_empty_value("comment");
+    let pool = view.call(AddPool { name, comment, quota: Quota::default() }).await?;
     Ok(Redirect::to(&pool_url(&pool.id)).into_response())
 }
 
 async fn set_pool(view: &View, pool: String, submitted: &SubmittedFields) -> ApiResult<Response> {
     let name = submitted.changed_value("name");
     let comment = submitted.changed_value("comment");
-    let pool = view.call(SetPool { pool, name, comment }).await?;
+    let pool = view.call(SetPool { pool, name, comment, quota: Quota::default() }).await?;
     Ok(Redirect::to(&pool_url(&pool.id)).into_response())
 }
 

@@ -13,7 +13,7 @@ use peerage_server::api::Agent;
 
 use super::forms::{PageForms, RejectedForm, render_unshown_error};
 use super::return_to::PermissionsPage;
-use super::{choices, grants, pool_actions};
+use super::{choices, grants, pool_actions, pool_quota};
 use crate::icons::Icon;
 use crate::menu::Page;
 use crate::page::{try_page, with_error_status};
@@ -125,6 +125,7 @@ pub(super) async fn render_pool_page(
     // The panels are rendered first, so that an error is not repeated above the form that shows it.
     let panels = html! {
         (render_guests_panel(view, forms, &pool).await)
+        (pool_quota::render_panel(view, forms, &pool))
         @if has_privilege(view, Privilege::AccessAudit, &path) {
             (render_grants_panel(view, forms, &path).await)
         }

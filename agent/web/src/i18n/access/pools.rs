@@ -18,6 +18,16 @@ texts! {
         as_original: "As the original", "與原虛擬機相同";
         conflict: "In conflict: the pool's grants do not apply", "有衝突：不套用此資源集區的授權";
         not_listed: "Not listed by its node", "其節點未列出";
+        quota: "Quota", "配額";
+        cores: "Cores", "核心";
+        memory: "Memory", "記憶體";
+        disk: "Disk space", "磁碟空間";
+        no_limit: "No limit", "無限制";
+        over_quota: "Over the quota", "超過配額";
+        edit_quota: "Edit quota", "編輯配額";
+        quota_help: "Stopped guests count too. Leave a field empty for no limit.", "已停止的客體也會計入。欄位留空表示無限制。";
+        invalid_cores: "Enter a whole number.", "請輸入整數。";
+        uncounted(u32): |count| format!("Guests that do not count, since their size is unknown: {count}"), |count| format!("因大小不明而未計入的客體：{count}");
         details: "Name and comment", "名稱與備註";
         remove_title(&str): |pool| format!("Remove the pool {pool}"), |pool| format!("移除資源集區 {pool}");
         remove_means: "Its permissions are removed permanently. Its guests are kept.", "其權限會永久移除，其客體則會保留。";

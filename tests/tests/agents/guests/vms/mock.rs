@@ -282,6 +282,12 @@ impl HostState {
             ("create", _) => new_vm(first, &arguments[1]),
             _ => self.vms.get(first).cloned().ok_or_else(|| missing(first))?,
         };
+        // The size that a test has a change or a rollback end with.
+        if kind.starts_with("change") {
+            for (field, value) in vm["next"].as_object().cloned().unwrap_or_default() {
+                vm[field] = value;
+            }
+        }
         match kind.as_str() {
             "change_snapshots" => vm["nets"][0]["tag"] = json!(7),
             "clone" => {

@@ -15,6 +15,7 @@ mod passthrough;
 mod permissions;
 mod placement;
 mod pools;
+mod quotas;
 mod recovery;
 mod stale_pages;
 

@@ -68,9 +68,12 @@ impl Serve<ChangeVm> for Agent {
             planner.warnings.extend(self.failover_warnings(caller, &plan).await?);
         }
         if let Some(vmid) = vmid {
+            // A change that a quota refuses must not renumber the guest.
+            let only_checks = true;
+            self.vms.admit(&request, &plan, None, only_checks).await?;
             self.renumber(caller, &vm.id, vmid, dry_run).await?;
         }
-        Ok(planner.submit(request, self.with_preferred_names(plan), dry_run).await)
+        planner.submit(request, self.with_preferred_names(plan), dry_run).await
     }
 }
 
@@ -94,7 +97,7 @@ impl Serve<RemoveVm> for Agent {
             error.message = self.visibility_filter(caller).redact_vms(&error.message, &self.id());
             error
         })?;
-        Ok(planner.submit(request, plan, dry_run).await)
+        planner.submit(request, plan, dry_run).await
     }
 }
 
@@ -114,7 +117,7 @@ impl Serve<AdoptVm> for Agent {
         let planner = Planner::new(self, caller, &[ALL_STORAGES.to_owned()]).await?;
         let request = if undo { VmRequest::UndoAdoption(uuid) } else { VmRequest::Adopt(uuid) };
         let plan = planner.plan(&request).await?;
-        Ok(planner.submit(request, plan, dry_run).await)
+        planner.submit(request, plan, dry_run).await
     }
 }
 

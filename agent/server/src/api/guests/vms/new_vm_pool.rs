@@ -6,10 +6,11 @@ use peerage_access_proto::{Caller, Pool, Privilege, Resource};
 use peerage_api::guests::vms::Capabilities;
 use peerage_api::{ApiResult, AtField as _};
 use peerage_inventory::{Engine, Kind};
-use peerage_types::id::PoolId;
+use peerage_types::features::Feature;
+use peerage_types::id::{NodeId, PoolId};
 
 use super::AUDIT;
-use crate::api::failure::bad_request;
+use crate::api::failure::{bad_request, refused_error, require_membership};
 use crate::api::{Agent, VisibilityFilter};
 
 const CREATE: Privilege = Privilege::GuestCreate;
@@ -112,6 +113,22 @@ impl VisibilityFilter {
 }
 
 impl Agent {
+    /// Keeps a new guest from a node that would ignore the quota of its pool. Placement would
+    /// otherwise choose that node whenever all others refuse.
+    pub(super) fn check_enforces_quota(&self, node: NodeId, pool: Option<PoolId>) -> ApiResult<()> {
+        let policy = self.sign_in.rights().policy();
+        let pool = pool.and_then(|id| policy.access.pools().get(&id));
+        // Quotas rely on the barrier that this feature stands for.
+        if pool.is_some_and(|pool| !pool.quota.is_empty())
+            && require_membership(&self.node)?.lacks_feature(&node, Feature::Vmids)
+        {
+            let name = policy.roster.name_of(&node);
+            let message = format!("{name} cannot enforce the quota of the pool");
+            return Err(refused_error(message).hint("upgrade it, or choose another node"));
+        }
+        Ok(())
+    }
+
     /// Returns the sorted names of the pools in which the caller may create some guest on `node`.
     pub fn pool_names_for_new_vms(&self, caller: &Caller, node: &str) -> Vec<String> {
         let visibility = self.visibility_filter(caller);

@@ -69,7 +69,7 @@ impl Serve<RestoreVm> for Agent {
                     planner.check_disk_storage(disk.storage.as_deref().unwrap_or_default()).await?;
                 }
             }
-            return Ok(planner.submit(request, plan, dry_run).await);
+            return planner.submit(request, plan, dry_run).await;
         }
 
         let original = if is_in_place {
@@ -96,7 +96,7 @@ impl Serve<RestoreVm> for Agent {
             }
         }
         planner.check_new_networks(&plan, original.as_ref()).await?;
-        Ok(planner.submit(request, plan, dry_run).await)
+        planner.submit(request, plan, dry_run).await
     }
 }
 

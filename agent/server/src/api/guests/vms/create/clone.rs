@@ -80,7 +80,7 @@ impl Serve<CloneVm> for Agent {
         }
         let (request, mut plan) = self.add_default_dns(&mut planner, request, plan).await?;
         planner.reserve_vmid(vmid, &mut plan, dry_run).await?;
-        let mut task = planner.submit_with(request, plan, dry_run, follow_up).await;
+        let mut task = planner.submit_with(request, plan, dry_run, follow_up).await?;
         if let Some(target) = target
             && let Some(membership) = self.node.membership()
         {

@@ -55,6 +55,7 @@ impl Agent {
             self.visibility_filter(caller).authorize_new_passthrough(node, kind)?;
         }
         if let Target::There(other) = self.resolve_target(node)? {
+            self.check_enforces_quota(other.id, pool)?;
             let pool = pool.map(|id| id.to_string());
             let request = CreateVm { node: Some(other.id.to_string()), pool, ..request };
             return self.ask(caller, other, &request).await;
@@ -88,7 +89,7 @@ impl Agent {
         )?;
         let (request, mut plan) = self.add_default_dns(&mut planner, request, plan).await?;
         planner.reserve_vmid(vmid, &mut plan, dry_run).await?;
-        Ok(planner.submit(request, plan, dry_run).await)
+        planner.submit(request, plan, dry_run).await
     }
 }
 

@@ -107,7 +107,7 @@ impl Agent {
             // This comes first, so that the VM's deny rules apply here from the start.
             self.vms.link_hosts(&request.uuid, &candidate.former_hosts).await?;
         }
-        Ok(planner.submit(order, plan, request.dry_run).await)
+        planner.submit(order, plan, request.dry_run).await
     }
 
     /// Finds a VM's record or else its replica, and returns the storages' problems too. It waits for a

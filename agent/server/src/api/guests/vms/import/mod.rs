@@ -18,7 +18,7 @@ use peerage_guest::vm::import::{
     HEAD_BYTES, ImportOptions, ImportOrder, ImportRequest, ImportSource, NO_NETWORK,
     NetworkMapping, SourceVm,
 };
-use peerage_guest::vm::{Difference, Startup, VmOutcome, printable};
+use peerage_guest::vm::{Difference, Startup, VmOutcome, VmRequest, printable};
 use peerage_inventory::Kind;
 use peerage_vms::{ImportJob, unexpected_outcome};
 
@@ -191,6 +191,10 @@ impl Agent {
             );
         }
         plan.warnings.extend(warnings.clone());
+
+        let only_checks = true;
+        let request = VmRequest::Import(ImportRequest::Create(order.clone().into()));
+        self.vms.admit(&request, &plan, inheritance.joined_pool(), only_checks).await?;
 
         let accepted = VmTask {
             node: context.node.clone(),

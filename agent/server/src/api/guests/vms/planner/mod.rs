@@ -400,14 +400,14 @@ impl<'a> Planner<'a> {
         self.agent.vms.query_vm(request.clone(), self.context.clone()).await
     }
 
-    /// Warns of cards that will get no address, and starts the job, unless the caller only wants
-    /// the plan.
+    /// Checks the quota, warns of cards that will get no address, and starts the job, unless the
+    /// caller only wants the plan.
     pub(super) async fn submit(
         self,
         request: VmRequest,
         plan: VmDetails,
         is_dry_run: bool,
-    ) -> VmTask {
+    ) -> ApiResult<VmTask> {
         self.submit_with(request, plan, is_dry_run, None).await
     }
 
@@ -418,7 +418,7 @@ impl<'a> Planner<'a> {
         mut plan: VmDetails,
         is_dry_run: bool,
         follow_up: Option<FollowUp>,
-    ) -> VmTask {
+    ) -> ApiResult<VmTask> {
         let Self {
             agent,
             mut context,
@@ -431,6 +431,7 @@ impl<'a> Planner<'a> {
             vmid,
             ..
         } = self;
+        let claim = agent.vms.admit(&request, &plan, pool, is_dry_run).await?;
         let cards = connected_cards(&request, &plan);
         if !cards.is_empty() {
             warnings.extend(address_warnings(&cards, &plan, &self.settings).await);
@@ -449,10 +450,10 @@ impl<'a> Planner<'a> {
             None
         } else {
             let fetch = |job| agent.clone().fetch_images(fetches, job);
-            let extras = JobExtras { warnings, pool, tags, restoration, follow_up, vmid };
+            let extras = JobExtras { warnings, pool, tags, restoration, follow_up, vmid, claim };
             Some(agent.vms.start_job_after(fetch, request, context, &plan, &user, extras).await)
         };
-        VmTask { node, task, plan, notes }
+        Ok(VmTask { node, task, plan, notes })
     }
 }
 
