@@ -21,6 +21,7 @@ use peerage_vm::{Result, fail};
 
 use crate::backend::backend_for;
 use crate::channel::Channel;
+use crate::container::record::readable_specs;
 use crate::error::{AtPath as _, OrLog as _};
 use crate::hypervisor::SNAPSHOT_TIMEOUT;
 use crate::libvirt::Libvirt;
@@ -152,7 +153,10 @@ pub(crate) fn dispatch(
         VmRequest::ListUsage => {
             Ok(VmOutcome::Usage([usage::list(worker)?, replica::list_usage(worker)?].concat()))
         }
-        VmRequest::ListDevices => passthrough::listing::list(worker).map(VmOutcome::Devices),
+        VmRequest::ListDevices => {
+            let containers = readable_specs(&worker.state)?;
+            passthrough::listing::list(worker, containers).map(VmOutcome::Devices)
+        }
         VmRequest::ImportImage(order) => {
             upload::receive(worker, &order, frames).map(VmOutcome::Image)
         }

@@ -37,7 +37,8 @@ pub const OWNERS_FORMAT: u32 = 7;
 /// The format that adds failover from a replica.
 pub const REPLICA_FAILOVER_FORMAT: u32 = 8;
 
-/// The format that adds the firewall. It keeps a filtered guest from a node that would leave it open.
+/// The format that adds the firewall, and the devices of containers. It keeps a filtered guest from a
+/// node that would leave it open.
 pub const FIREWALL_FORMAT: u32 = 9;
 
 /// The newest format that this version reads.

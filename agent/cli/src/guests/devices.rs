@@ -1,4 +1,4 @@
-//! The `peerage device` commands, which list a host's PCI and USB devices and name them for VMs.
+//! The `peerage device` commands, which list a host's devices and name them for guests.
 //!
 //! `add` and `remove` edit the helper's allowlist in this process, so only root on the host can
 //! name a device.
@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use peerage_api::cluster::node::GetStatus;
 use peerage_api::guests::devices::{
-    DeviceName, DeviceSelector, HostDevices, ListHostDevices, NamedDevice,
+    DeviceName, DeviceSelector, DeviceUser, HostDevices, ListHostDevices, NamedDevice,
 };
 use peerage_api::guests::vms::{ChangeVm, VmChanges, VmResult};
 use peerage_api::{ApiError, ErrorCode};
@@ -27,7 +27,7 @@ pub enum DeviceCommand {
         #[arg(value_name = "NODE")]
         host: Option<String>,
     },
-    /// Name a device of this host, so that VMs can have it
+    /// Name a device of this host, so that guests can have it
     ///
     /// Run it as root on that host. A disk or network card that the host uses is refused. Give the
     /// same name to equivalent devices of other hosts, and a stopped VM can move there. See
@@ -36,7 +36,8 @@ pub enum DeviceCommand {
     /// Remove the name of a device of this host
     ///
     /// Run it as root on that host. A running VM loses a USB device at once, and keeps a PCI device
-    /// until it stops. A VM that still has the name in its hardware does not start.
+    /// until it stops. A VM that still has the name in its hardware does not start. A container
+    /// loses the device at once.
     Remove {
         /// The name
         name: DeviceName,
@@ -48,16 +49,17 @@ pub enum DeviceCommand {
 
 #[derive(Debug, Args)]
 pub struct AddArgs {
-    /// The name by which VMs refer to it
+    /// The name by which guests refer to it
     name: DeviceName,
-    /// A PCI function (0000:01:00.0), a PCI card with all its functions (0000:01:00), a USB vendor
-    /// and product (046d:c52b), or a USB port (3-1.2)
+    /// For VMs: a PCI function (0000:01:00.0), a PCI card with all its functions (0000:01:00), a USB
+    /// vendor and product (046d:c52b), or a USB port (3-1.2). For containers: a character device
+    /// (/dev/dri/renderD128)
     #[arg(value_name = "DEVICE")]
     selector: DeviceSelector,
     /// A file that replaces the option ROM of a PCI device
     #[arg(long, value_name = "FILE")]
     rom: Option<PathBuf>,
-    /// Give an existing name to this device, also in the VMs that have the name
+    /// Give an existing name to this device, also in the guests that have the name
     #[arg(long)]
     replace: bool,
     /// The helper's allowlist [default: /etc/peerage/helper.toml]
@@ -112,7 +114,7 @@ async fn add_device(args: AddArgs, client: &Client, console: &mut Console) -> Cl
     }
     if is_changed {
         console.warn(
-            "every member of the cluster can now give this device to a VM, and so read and change \
+            "every member of the cluster can now give this device to a guest, and so read and change \
              what is on it",
         );
     }
@@ -122,7 +124,7 @@ async fn add_device(args: AddArgs, client: &Client, console: &mut Console) -> Cl
             .print_json(&json!({"name": name, "changed": is_changed, "warnings": warnings}));
     }
     console.print_info(format_args!(
-        "give it to a VM with `peerage guest set VM --add-device {name}`"
+        "give it to a guest with `peerage guest set GUEST --add-device {name}`"
     ));
     Ok(())
 }
@@ -140,19 +142,30 @@ async fn update_vms(name: &DeviceName, client: &Client, console: &mut Console) -
         }
     };
     for vm in device.into_iter().flat_map(|device| device.vms) {
-        let changes = VmChanges::default();
-        let request = ChangeVm { node: node.clone(), uuid: vm.id, changes, dry_run: false };
-        let update = async {
-            let task = client.call(&request).await?.task.unwrap_or_default();
-            follow_job::<VmResult>(&task, client, console).await
-        };
-        match update.await {
-            Ok(_) => {}
-            Err(CliError::Failed(error)) => {
-                console.warn(format_args!("{} was not updated: {}", vm.name, error.message));
-            }
-            Err(error) => return Err(error),
+        update_guest(&node, vm, client, console).await?;
+    }
+    Ok(())
+}
+
+/// Has a guest's devices resolved again.
+async fn update_guest(
+    node: &str,
+    vm: DeviceUser,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let changes = VmChanges::default();
+    let request = ChangeVm { node: node.to_owned(), uuid: vm.id, changes, dry_run: false };
+    let update = async {
+        let task = client.call(&request).await?.task.unwrap_or_default();
+        follow_job::<VmResult>(&task, client, console).await
+    };
+    match update.await {
+        Ok(_) => {}
+        Err(CliError::Failed(error)) => {
+            console.warn(format_args!("{} was not updated: {}", vm.name, error.message));
         }
+        Err(error) => return Err(error),
     }
     Ok(())
 }
@@ -185,9 +198,15 @@ async fn remove_device(
     allowlist.save()?;
 
     if let Err(error) = &listed {
-        console.warn(format_args!("it is unknown which VMs have the device: {}", error.message));
+        console.warn(format_args!("it is unknown which guests have the device: {}", error.message));
     }
-    for vm in listed.into_iter().filter_map(|(_, device)| device).flat_map(|device| device.vms) {
+    let (node, device) = listed.unwrap_or_default();
+    for vm in device.into_iter().flat_map(|device| device.vms) {
+        // The engine of a container would go on attaching the device.
+        if !vm.id.capabilities().has_virtual_hardware {
+            update_guest(&node, vm, client, console).await?;
+            continue;
+        }
         console.warn(format_args!(
             "{0} does not start again until you run `peerage guest set {0} --remove-device {name}`",
             vm.name

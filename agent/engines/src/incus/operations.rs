@@ -7,6 +7,7 @@ use peerage_guest::host_access::HostAccess;
 use peerage_guest::host_access::incus::check_instance;
 use peerage_guest::vm::MigrationChecks;
 use peerage_guest::vm::container::MOUNT_PREFIX;
+use peerage_guest::vm::passthrough::ITEM_PREFIX;
 use peerage_guest::vm::snapshot::SnapshotList;
 use peerage_guest::{EngineMigration, EngineSnapshot, GuestError, GuestRef};
 use peerage_inventory::{Action, PowerOrder, PowerOutcome, is_container_uuid};
@@ -65,12 +66,16 @@ impl GuestEngine for IncusEngine<'_> {
     async fn host_access(&self, guest: &GuestRef) -> Result<Option<HostAccess>, GuestError> {
         let mut instance: Value =
             Incus::new(self.0).get_metadata(&instance_path(&guest.id, "")).await?;
-        // Root has listed these directories for the containers of peerage, and for their users.
+        // Root has listed these directories and devices for the containers of peerage, and for their users.
         if is_container_uuid(&guest.id)
             && let Some(devices) =
                 instance.get_mut("expanded_devices").and_then(Value::as_object_mut)
         {
-            devices.retain(|name, _| !name.starts_with(MOUNT_PREFIX));
+            devices.retain(|name, device| {
+                let is_named_device =
+                    name.starts_with(ITEM_PREFIX) && device["type"] == "unix-char";
+                !name.starts_with(MOUNT_PREFIX) && !is_named_device
+            });
         }
         Ok(check_instance(&instance).err())
     }

@@ -5,8 +5,9 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use peerage_guest::vm::passthrough::DeviceMappings;
+use peerage_guest::vm::passthrough::{DeviceMappings, DeviceName};
 use peerage_guest::vm::{ByteSize, VmError, VmErrorKind};
+use peerage_inventory::Kind;
 use serde::{Deserialize, Deserializer};
 
 /// The `[vms]` table. In its lists, `*` matches any text.
@@ -120,6 +121,12 @@ impl VmPolicy {
             ));
         }
         Ok(())
+    }
+
+    /// Returns the names of the devices that a kind of guest can have.
+    pub fn device_names(&self, kind: Kind) -> Vec<DeviceName> {
+        let devices = self.devices.iter().filter(|(_, device)| device.kind().guest_kind() == kind);
+        devices.map(|(name, _)| name.clone()).collect()
     }
 
     /// Returns how long a backup or a copy of a disk may make no progress.

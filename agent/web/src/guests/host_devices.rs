@@ -96,7 +96,7 @@ fn render_named(view: &View, node_id: &str, device: &NamedDevice) -> Markup {
             td.break data-th=(labels.vms) {
                 @for vm in &device.vms {
                     div {
-                        a href={ "/guests/" (node_id) "/libvirt/" (vm.id) } { (vm.name) }
+                        a href={ "/guests/" (node_id) "/" (vm.id.engine()) "/" (vm.id) } { (vm.name) }
                         @if vm.attached { " " span.tag { (labels.attached) } }
                     }
                 }

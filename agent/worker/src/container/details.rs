@@ -7,6 +7,7 @@ use peerage_guest::vm::VmDetails;
 use peerage_guest::vm::health::VmWarning;
 use peerage_vm::container::{
     ContainerHost as _, ContainerSpec, DENIED_CALLS_KEY, InstanceConfig, Plan, Startability,
+    find_device,
 };
 use peerage_vm::{Result, fail};
 
@@ -15,6 +16,7 @@ use super::pool_directory::check_files;
 use super::pools::enforces_size;
 use super::record::Record;
 use super::{Containers, pool_image};
+use crate::passthrough::check_present;
 use crate::state::migration_journal;
 use crate::system::guest_ports::GuestPorts;
 
@@ -97,7 +99,35 @@ impl Containers<'_> {
                 ));
             }
         }
+        details.warnings.extend(self.device_warnings(spec, &instance, is_at_rest));
         Ok(details)
+    }
+
+    /// Describes each device that a container lacks, or has under a name that root has changed.
+    fn device_warnings(
+        &self,
+        spec: &ContainerSpec,
+        instance: &Instance,
+        is_at_rest: bool,
+    ) -> Vec<String> {
+        let mappings = &self.worker.policy.devices;
+        let expected = InstanceConfig::default().with_devices(spec, mappings);
+        let mut warnings = Vec::new();
+        for name in spec.devices.iter().map(|device| &device.name) {
+            let item = name.item();
+            if is_at_rest && expected.devices.get(&item) != instance.settings.devices.get(&item) {
+                warnings.push(format!(
+                    "root has changed or withdrawn the device {name}: apply that with `peerage guest \
+                     set {container} --force`",
+                    container = spec.name
+                ));
+            } else if let Err(why) = find_device(mappings, name)
+                .and_then(|path| check_present(self.worker.system.root(), path))
+            {
+                warnings.push(format!("it runs without the device {name}: {why}"));
+            }
+        }
+        warnings
     }
 
     /// Fails if a change of the container would discard edits that were made in the engine.
@@ -112,6 +142,8 @@ fn check_unedited(spec: &ContainerSpec, instance: &Instance) -> Result<()> {
         InstanceConfig::new(spec, pool, Startability::Normal).differences(&instance.settings);
     // A container of 0.4 gets this option with its next change.
     edits.retain(|key| key != DENIED_CALLS_KEY || instance.settings.config.contains_key(key));
+    // Its devices follow root's names, which can change.
+    edits.retain(|key| spec.devices.iter().all(|device| device.name.item() != *key));
     if !edits.is_empty() {
         fail!(
             NeedsForce,

@@ -3,7 +3,9 @@
 use std::path::Path;
 
 use peerage_guest::vm::container::ContainerOffer;
+use peerage_guest::vm::passthrough::DeviceMappings;
 use peerage_guest::vm::{StorageBackend, StorageUse, VmHost, VmId};
+use peerage_inventory::Kind;
 use peerage_vm::container::{ContainerHost, ContainerSpec, Location};
 use peerage_vm::host::capabilities::Limits;
 use peerage_vm::plan::Bridge;
@@ -31,7 +33,7 @@ impl Containers<'_> {
             machines: Vec::new(),
             storages: ids.filter(|id| self.location(id).is_ok()).collect(),
             networks: allowed_bridges(worker)?,
-            devices: Vec::new(),
+            devices: worker.policy.device_names(Kind::Container),
             container: Some(ContainerOffer {
                 nesting: allowed.nesting,
                 directories: allowed.directories,
@@ -119,6 +121,10 @@ impl ContainerHost for Containers<'_> {
 
     fn container(&self, id: &VmId) -> Result<Option<ContainerSpec>> {
         Ok(Record::read(&self.worker.state, id)?.map(|record| record.spec))
+    }
+
+    fn devices(&self) -> DeviceMappings {
+        self.worker.policy.devices.clone()
     }
 
     fn may_pass_directories(&self) -> bool {

@@ -11,6 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use peerage_guest::vm::container::PROJECT;
+use peerage_inventory::Kind;
 use peerage_vm::container::{ContainerSpec, Location, RootDisk, project_config};
 use peerage_vm::host::mounts::Mount;
 use peerage_vm::spec::StorageDir;
@@ -87,7 +88,13 @@ impl Containers<'_> {
                 current_paths.split(',').find(|path| !path.is_empty() && source.starts_with(path));
             directories.insert(parent.unwrap_or(&mount.source).to_owned());
         }
-        Ok(project_config(allows_nesting, &directories))
+        let mut restrictions = project_config(allows_nesting, &directories);
+        // The engine cannot restrict the paths of devices.
+        let has_names = !self.worker.policy.device_names(Kind::Container).is_empty();
+        if has_names || specs.iter().any(|spec| !spec.devices.is_empty()) {
+            restrictions.insert("restricted.devices.unix-char".to_owned(), "allow".to_owned());
+        }
+        Ok(restrictions)
     }
 
     /// Lets the engine restore the configuration of a snapshot, until the returned lock is dropped

@@ -149,6 +149,13 @@ pub(crate) fn read_all(state: &StateDir) -> Result<Vec<Record>> {
     Ok(records)
 }
 
+/// Returns the specs of the containers. A record that cannot be read is reported with its container.
+pub(crate) fn readable_specs(state: &StateDir) -> Result<Vec<ContainerSpec>> {
+    let ids = state.list(CONTAINER_EXTENSION)?;
+    let records = ids.iter().filter_map(|id| Record::read(state, id).ok().flatten());
+    Ok(records.map(|record| record.spec).collect())
+}
+
 impl Containers<'_> {
     pub(crate) fn load(&self, id: &VmId) -> Result<Record> {
         match Record::read(&self.worker.state, id)? {

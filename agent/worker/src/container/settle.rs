@@ -261,7 +261,8 @@ impl Containers<'_> {
         let name = spec.instance_name();
         let instance = self.engine.require(&name)?;
         let pool = instance.settings.root("pool").unwrap_or_default();
-        let settings = InstanceConfig::new(spec, pool, startability);
+        let settings = InstanceConfig::new(spec, pool, startability)
+            .with_devices(spec, &self.worker.policy.devices);
         let differences = settings.differences(&instance.settings);
 
         let mut leaving = Vec::new();

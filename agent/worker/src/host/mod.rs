@@ -10,6 +10,7 @@ use std::path::Path;
 
 use peerage_guest::vm::hardware::CpuFlags;
 use peerage_guest::vm::{ImageFormat, ImageRef, StorageUse, VmHost, VmId};
+use peerage_inventory::Kind;
 use peerage_vm::host::capabilities::{Capabilities, Limits, flag_probe_xml};
 use peerage_vm::passthrough::{Inventory, NamedInventory};
 use peerage_vm::plan::{Bridge, ImageFile, PlanHost};
@@ -87,7 +88,7 @@ impl<'w> Host<'w> {
             machines: self.capabilities.versioned_machines().cloned().collect(),
             storages: self.disk_storages(),
             networks: allowed_bridges(self.worker)?,
-            devices: self.worker.policy.devices.keys().cloned().collect(),
+            devices: self.worker.policy.device_names(Kind::Vm),
             container: None,
         })
     }

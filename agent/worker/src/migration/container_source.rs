@@ -124,6 +124,12 @@ fn check(containers: &Containers<'_>, record: &Record) -> Result<Vec<MigrationCh
              migrate`, by a user who has guest.passthrough on that node"
         )));
     }
+    if !spec.devices.is_empty() && !containers.worker.context.may_pass_devices {
+        checks.push(CheckKind::Permission.failed(format!(
+            "{name} would get devices of the target, so it moves only with `peerage guest \
+             migrate`, by a user who has guest.passthrough on that node"
+        )));
+    }
     Ok(checks)
 }
 

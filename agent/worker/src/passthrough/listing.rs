@@ -1,27 +1,33 @@
 //! Lists the devices of this host, with their names, their users and their problems.
 
+use std::path::Path;
+
 use peerage_guest::vm::passthrough::{
     DeviceMapping, DeviceMappings, DeviceName, DeviceUser, HostDevices, NamedDevice, PciFunction,
     PciSelector, UsbDevice,
 };
 use peerage_helper::vms::RECORD_EXTENSION;
 use peerage_vm::Result;
+use peerage_vm::container::ContainerSpec;
 use peerage_vm::passthrough::{Function, Inventory, NamedInventory, Peripheral};
 use peerage_vm::spec::VmSpec;
 
+use super::naming::check_present;
 use super::pci_names::PciNames;
 use super::running::{RunningDomain, list_running};
 use super::sysfs::read_inventory;
 use crate::worker::Worker;
 
-pub(crate) fn list(worker: &Worker) -> Result<HostDevices> {
+pub(crate) fn list(worker: &Worker, containers: Vec<ContainerSpec>) -> Result<HostDevices> {
     let root = worker.system.root();
     let survey = Survey {
+        root,
         mappings: &worker.policy.devices,
         inventory: read_inventory(root)?,
         pci_names: PciNames::read(root),
         running: list_running(worker.system.as_ref())?,
         specs: read_specs(worker)?,
+        containers,
     };
 
     let Survey { inventory, mappings, .. } = &survey;
@@ -49,11 +55,13 @@ fn read_specs(worker: &Worker) -> Result<Vec<VmSpec>> {
 
 /// All that a listing is made from.
 struct Survey<'w> {
+    root: &'w Path,
     mappings: &'w DeviceMappings,
     inventory: Inventory,
     pci_names: PciNames,
     running: Vec<RunningDomain>,
     specs: Vec<VmSpec>,
+    containers: Vec<ContainerSpec>,
 }
 
 impl Survey<'_> {
@@ -102,6 +110,9 @@ impl Survey<'_> {
     }
 
     fn problem(&self, name: &DeviceName) -> Option<String> {
+        if let Some(DeviceMapping::Char(path)) = self.mappings.get(name) {
+            return check_present(self.root, path).err().map(|why| why.message);
+        }
         let devices = NamedInventory { inventory: &self.inventory, mappings: self.mappings };
         match devices.look_up(name) {
             Ok((_, problem)) => problem,
@@ -130,6 +141,12 @@ impl Survey<'_> {
                 users.push(DeviceUser { id: spec.id.clone(), name, attached: false });
             }
         }
+        for spec in &self.containers {
+            if spec.devices.iter().any(|device| device.name == *name) {
+                let name = spec.name.clone();
+                users.push(DeviceUser { id: spec.id.clone(), name, attached: false });
+            }
+        }
         users.sort_by(|first, second| first.name.cmp(&second.name));
         users
     }
@@ -140,7 +157,7 @@ impl Survey<'_> {
 
     fn peripherals(&self, mapping: &DeviceMapping) -> Vec<&Peripheral> {
         match mapping {
-            DeviceMapping::Pci { .. } => Vec::new(),
+            DeviceMapping::Pci { .. } | DeviceMapping::Char(_) => Vec::new(),
             DeviceMapping::Usb(selector) => self.inventory.peripherals(selector),
         }
     }

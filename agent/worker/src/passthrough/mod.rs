@@ -13,5 +13,6 @@ pub(crate) mod start;
 pub(crate) mod sysfs;
 pub(crate) mod usb_watcher;
 
+pub(crate) use naming::check_present;
 pub use naming::{NewMapping, map_device};
 pub use usb_watcher::{USB_WATCHER, usb_watcher_main};

@@ -1,9 +1,10 @@
 //! Checks the device that root wants to name, for `peerage device add`.
 
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
 use peerage_guest::vm::passthrough::{
-    DeviceMapping, DeviceName, DeviceSelector, PciSelector, UsbSelector,
+    DeviceMapping, DeviceName, DevicePath, DeviceSelector, PciSelector, UsbSelector,
 };
 use peerage_vm::passthrough::Inventory;
 use peerage_vm::{Result, fail};
@@ -47,11 +48,25 @@ pub fn map_device(
     let inventory = read_inventory(root)?;
     match selector {
         DeviceSelector::Pci(address) => map_pci(&inventory, name, *address, rom),
-        DeviceSelector::Usb(_) if rom.is_some() => {
+        DeviceSelector::Usb(_) | DeviceSelector::Char(_) if rom.is_some() => {
             fail!(Invalid, "only a PCI device can have a ROM file")
         }
         DeviceSelector::Usb(selector) => map_usb(&inventory, name, selector),
+        DeviceSelector::Char(path) => {
+            check_present(root, path)?;
+            Ok(NewMapping { mapping: DeviceMapping::Char(path.clone()), warnings: Vec::new() })
+        }
     }
+}
+
+/// Checks that the host whose file system is at `root` has a character device at `path`.
+pub(crate) fn check_present(root: &Path, path: &DevicePath) -> Result<()> {
+    let path = path.as_str();
+    let metadata = root.join(path.trim_start_matches('/')).metadata();
+    if !metadata.is_ok_and(|metadata| metadata.file_type().is_char_device()) {
+        fail!(NotFound, "the host has no character device {path}");
+    }
+    Ok(())
 }
 
 fn map_pci(

@@ -1,7 +1,8 @@
 //! Brings the container of a dead host back from this host's replica, as a restore would from a backup.
 
+use peerage_guest::vm::passthrough::DeviceName;
 use peerage_guest::vm::{TakeoverOptions, VmDetails, VmId};
-use peerage_vm::container::{ContainerHost as _, Plan, plan_arrival};
+use peerage_vm::container::{ContainerHost as _, Plan, find_device, plan_arrival};
 use peerage_vm::{Result, fail};
 
 use super::replica::{REPLICA_LOCK_TIMEOUT, no_replica_error};
@@ -53,6 +54,7 @@ fn make_plan(
     spec.nesting = spec.nesting && is_usable(containers.check_nesting());
     spec.cards.retain(|card| is_usable(containers.bridge(&card.network).map(drop)));
     spec.mounts.retain(|mount| is_usable(check_directory(containers, &mount.source)));
+    spec.devices.retain(|device| is_usable(check_device(containers, &device.name)));
     if let Some(why) = missing.first().filter(|_| !options.skip_missing) {
         fail!(Refused, "{why}; --skip-missing recovers the container without that");
     }
@@ -71,4 +73,11 @@ fn check_directory(containers: &Containers<'_>, path: &str) -> Result<()> {
         fail!(Refused, "a directory of the host needs the privilege guest.passthrough on the node");
     }
     containers.check_directory(path)
+}
+
+fn check_device(containers: &Containers<'_>, name: &DeviceName) -> Result<()> {
+    if !containers.may_pass_directories() {
+        fail!(Refused, "a device of the host needs the privilege guest.passthrough on the node");
+    }
+    find_device(&containers.worker.policy.devices, name).map(drop)
 }

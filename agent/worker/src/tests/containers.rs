@@ -157,3 +157,42 @@ fn removal_is_atomic() {
     sweep(&host, &json!({"remove": [id, "web"]}));
     assert!(host.container("web").is_none() && !fs::exists(data).unwrap());
 }
+
+#[test]
+fn device_follows_the_name_that_root_gives_and_withdraws() {
+    let mut host = container_host();
+    host.worker.context.may_pass_devices = true;
+    let id = host.create_container("vpn");
+    let name_device = |host: &mut TestHost, table: Value| {
+        host.worker.policy.devices = serde_json::from_value(table).unwrap();
+    };
+    let attached = |host: &TestHost| {
+        let name = host.container("vpn").unwrap().spec.instance_name();
+        let incus = host.worker.system.incus().unwrap();
+        let answer = incus.call("GET", &format!("/1.0/instances/{name}"), &Value::Null).unwrap();
+        answer.unwrap().metadata["devices"]["device-tun"].clone()
+    };
+    let warnings = |host: &TestHost| {
+        let Ok(VmOutcome::Vm(details)) = host.request(&json!({"show": id})) else { panic!() };
+        details.warnings.join("\n")
+    };
+
+    name_device(&mut host, json!({"tun": {"char": "/dev/net/tun"}}));
+    let add = json!({"add_devices": [{"name": "tun", "gid": 44}]});
+    host.request(&json!({"change": [id, add]})).unwrap();
+    assert_eq!(
+        attached(&host),
+        json!({"type": "unix-char", "source": "/dev/net/tun", "required": "false", "gid": "44"})
+    );
+    assert!(warnings(&host).contains("no character device /dev/net/tun"), "{}", warnings(&host));
+
+    let vm = host.create("web", "linux", &["dir"]);
+    let refusal = host.request(&json!({"change": [vm, {"add_devices": [{"name": "tun"}]}]}));
+    assert!(refusal.unwrap_err().message.contains("only a container"));
+
+    name_device(&mut host, json!({}));
+    assert!(warnings(&host).contains("changed or withdrawn"), "{}", warnings(&host));
+    host.request(&json!({"change": [id, {}]})).unwrap();
+    assert_eq!(attached(&host), Value::Null);
+    assert!(warnings(&host).contains("no device named tun"), "{}", warnings(&host));
+}

@@ -25,7 +25,7 @@ pub struct Capabilities {
     pub fixed_user: Option<&'static str>,
     /// How long it may take until it accepts a login.
     pub boot_timeout: Duration,
-    /// Whether it has a CPU model, firmware, CD drives, several disks and devices of the host.
+    /// Whether it has a CPU model, firmware, CD drives and several disks.
     pub has_virtual_hardware: bool,
     /// Whether directories of the host can be mounted in it.
     pub has_host_mounts: bool,

@@ -68,7 +68,7 @@ pub struct VmDetails {
     pub disks: Vec<DiskDetails>,
     /// Its network cards.
     pub nets: Vec<NicDetails>,
-    /// The PCI and USB devices of its host that it has.
+    /// The devices of its host that it has.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<DeviceDetails>,
     /// The image in its CD drive.
@@ -295,7 +295,7 @@ pub struct VmHost {
     pub storages: Vec<String>,
     /// The vnets and bridges.
     pub networks: Vec<String>,
-    /// The PCI and USB devices that root has named, if the caller may give them to a VM.
+    /// The devices that root has named for this kind of guest, if the caller may give them to one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<DeviceName>,
     /// What root allows containers. Null unless the request was about containers.

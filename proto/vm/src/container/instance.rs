@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use peerage_guest::vm::container::{MOUNT_PREFIX, NAME_KEY, STARTUP_KEY, TEMPLATE_KEY};
+use peerage_guest::vm::passthrough::DeviceMappings;
 use serde::{Deserialize, Serialize};
 
+use super::devices::find_device;
 use super::spec::{Card, ContainerSpec, Location};
 
 /// The engine starts the highest priority first, and peerage the lowest order.
@@ -80,6 +82,23 @@ impl InstanceConfig {
             devices.insert(LOCK_DEVICE.to_owned(), lock);
         }
         Self { config: options(spec, startability), devices }
+    }
+
+    /// Adds the devices of a spec. One whose name root has withdrawn is left out.
+    #[must_use]
+    pub fn with_devices(mut self, spec: &ContainerSpec, mappings: &DeviceMappings) -> Self {
+        for device in &spec.devices {
+            let Ok(path) = find_device(mappings, &device.name) else { continue };
+            // The engine attaches a device that is not required whenever it appears.
+            let mut settings =
+                table([("type", "unix-char"), ("source", path.as_str()), ("required", "false")]);
+            // An engine that itself runs in a container refuses any group.
+            if device.gid != 0 {
+                settings.insert("gid".to_owned(), device.gid.to_string());
+            }
+            self.devices.insert(device.name.item(), settings);
+        }
+        self
     }
 
     /// Returns the names of the options and devices in which `actual` differs. The engine's own

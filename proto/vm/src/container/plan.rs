@@ -8,6 +8,7 @@ use std::mem::take;
 use peerage_firewall::Switches;
 use peerage_guest::vm::container::{DEFAULT_DISK, DEFAULT_MEMORY, HostMount};
 use peerage_guest::vm::mac::random_mac;
+use peerage_guest::vm::passthrough::DeviceMappings;
 use peerage_guest::vm::{
     ByteSize, CloudInitOptions, NicOptions, Startup, VmId, VmName, VmOptions, printable,
 };
@@ -50,7 +51,9 @@ pub trait ContainerHost {
     fn check_nesting(&self) -> Result<()>;
     /// Checks that root lists a directory of the host, and that it exists.
     fn check_directory(&self, path: &str) -> Result<()>;
-    /// Returns whether the user may give directories of the host to the container.
+    /// Returns the devices that root has named.
+    fn devices(&self) -> DeviceMappings;
+    /// Returns whether the user may give directories and devices of the host to the container.
     fn may_pass_directories(&self) -> bool;
     /// Returns one of the host's containers.
     fn container(&self, id: &VmId) -> Result<Option<ContainerSpec>>;
@@ -121,6 +124,9 @@ pub fn plan_create(host: &dyn ContainerHost, name: &VmName, options: &VmOptions)
     for mount in &container.mounts {
         draft.add_mount(mount)?;
     }
+    for device in take(&mut rest.devices) {
+        draft.add_requested_device(&device)?;
+    }
     let settings = take_settings(&mut rest.cloud_init);
     refuse_rest(&rest.cloud_init)?;
     refuse_rest(&rest)?;
@@ -165,6 +171,7 @@ impl<'h> Draft<'h> {
             cards: Vec::new(),
             nesting: false,
             mounts: Vec::new(),
+            devices: Vec::new(),
             has_high_ids: false,
             settings: CloudInit::for_existing_guest(name.as_str()),
             onboot: false,

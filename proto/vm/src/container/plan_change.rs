@@ -74,6 +74,7 @@ pub fn plan_rollback(
     let mut draft = Draft::of(host, current.clone());
     draft.spec.cards.clear();
     draft.spec.mounts.clear();
+    draft.spec.devices.clear();
     draft.spec.nesting = false;
     draft.inherit_resources(saved.memory, saved.cores)?;
     draft.inherit_cards(saved, None, NewMacs::No)?;
@@ -181,6 +182,12 @@ fn change_host_access(draft: &mut Draft<'_>, rest: &mut VmChanges) -> Result<()>
     }
     for mount in take(&mut rest.add_mounts) {
         draft.add_mount(&mount)?;
+    }
+    for name in take(&mut rest.remove_devices) {
+        draft.remove_device(&name)?;
+    }
+    for device in take(&mut rest.add_devices) {
+        draft.add_requested_device(&device)?;
     }
     Ok(())
 }

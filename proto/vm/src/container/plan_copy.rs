@@ -149,6 +149,9 @@ pub fn plan_arrival(
             mount.source
         ));
     }
+    for device in &offered.devices {
+        draft.add_permitted_device(device)?;
+    }
     draft.spec.onboot = offered.onboot;
     draft.spec.startup = offered.startup;
     draft.spec.protection = offered.protection;
@@ -236,8 +239,8 @@ impl<'h> Draft<'h> {
         }
     }
 
-    /// Takes the nesting and the directories of `source`, as far as they are allowed, and warns of
-    /// the rest. A directory that `current` has needs no privilege.
+    /// Takes the nesting, the directories and the devices of `source`, as far as they are allowed, and
+    /// warns of the rest. A directory or a device that `current` has needs no privilege.
     pub(super) fn inherit_host_access(
         &mut self,
         source: &ContainerSpec,
@@ -257,6 +260,16 @@ impl<'h> Draft<'h> {
             if let Err(why) = added {
                 let mount = printable(mount);
                 self.warnings.push(format!("the directory {mount} is left out: {why}"));
+            }
+        }
+        for device in &source.devices {
+            let name = &device.name;
+            let kept =
+                current.is_some_and(|current| current.devices.iter().any(|own| own.name == *name));
+            let added =
+                if kept { self.add_permitted_device(device) } else { self.add_device(device) };
+            if let Err(why) = added {
+                self.warnings.push(format!("the device {name} is left out: {why}"));
             }
         }
     }

@@ -3,6 +3,7 @@
 use peerage_firewall::Switches;
 use peerage_guest::vm::container::{ContainerDetails, HostMount};
 use peerage_guest::vm::hardware::HardwareSettings;
+use peerage_guest::vm::passthrough::{DeviceDetails, DeviceKind, DeviceName};
 use peerage_guest::vm::{
     ByteSize, DiskDetails, Firmware, NicDetails, OsType, SnapshotName, Startup, VmDetails, VmId,
 };
@@ -38,6 +39,9 @@ pub struct ContainerSpec {
     pub nesting: bool,
     /// The directories of the host that it sees.
     pub mounts: Vec<HostMount>,
+    /// The character devices of the host that it has.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub devices: Vec<CharDevice>,
     /// Whether its files have owners beyond the 65,536 IDs of a range of its own. It then shares the
     /// engine's whole range.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -100,6 +104,15 @@ pub struct Card {
     pub tag: Option<u16>,
     /// Its MAC address.
     pub mac: String,
+}
+
+/// A character device of the host. Only the host's allowlist has its path.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CharDevice {
+    /// The name that root has given it.
+    pub name: DeviceName,
+    /// The group of the container that may use it besides root.
+    pub gid: u16,
 }
 
 /// A snapshot of a container's root file system, with the spec of that time.
@@ -175,10 +188,16 @@ impl ContainerSpec {
     }
 
     /// Returns it without what depends on the host, or can clash with another container: its cards,
-    /// its directories and its nesting.
+    /// its directories, its devices and its nesting.
     #[must_use]
     pub fn detached(&self) -> Self {
-        Self { cards: Vec::new(), mounts: Vec::new(), nesting: false, ..self.clone() }
+        Self {
+            cards: Vec::new(),
+            mounts: Vec::new(),
+            devices: Vec::new(),
+            nesting: false,
+            ..self.clone()
+        }
     }
 
     /// Returns whether it has a range of IDs to itself. Containers share the files of a host's
@@ -218,7 +237,7 @@ impl ContainerSpec {
             spice_port: None,
             disks: vec![self.disk_details()],
             nets: self.cards.iter().map(card_details).collect(),
-            devices: Vec::new(),
+            devices: self.devices.iter().map(device_details).collect(),
             iso: None,
             cds: Vec::new(),
             boot: Vec::new(),
@@ -259,6 +278,17 @@ impl ContainerSpec {
     }
 }
 
+fn device_details(device: &CharDevice) -> DeviceDetails {
+    DeviceDetails {
+        name: device.name.clone(),
+        kind: DeviceKind::Char,
+        pcie: false,
+        rombar: false,
+        x_vga: false,
+        gid: Some(device.gid).filter(|gid| *gid != 0),
+    }
+}
+
 fn card_details(card: &Card) -> NicDetails {
     NicDetails {
         name: card.name(),
@@ -275,7 +305,7 @@ fn card_details(card: &Card) -> NicDetails {
 
 impl Stored for ContainerSpec {
     fn lowest_format(&self) -> u32 {
-        if !self.firewall.is_default() {
+        if !self.firewall.is_default() || !self.devices.is_empty() {
             return FIREWALL_FORMAT;
         }
         if self.has_high_ids { OWNERS_FORMAT } else { CONTAINER_FORMAT }

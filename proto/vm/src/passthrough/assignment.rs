@@ -128,6 +128,11 @@ impl<'h> NamedInventory<'h> {
                 Some(_) => None,
                 None => Some(format!("the device {name} is not plugged in")),
             },
+            DeviceMapping::Char(_) => fail!(
+                Refused,
+                "{name} is a character device, which only a container can have: name a PCI or USB \
+                 device for a VM"
+            ),
         };
         Ok((mapping, problem))
     }

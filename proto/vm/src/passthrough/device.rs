@@ -43,7 +43,7 @@ impl VmSpec {
     pub(crate) fn device_details(&self, device: &HostDevice) -> DeviceDetails {
         let HostDevice { name, kind, rombar, x_vga, .. } = device.clone();
         let pcie = device.is_pci() && self.is_behind_port(device.address);
-        DeviceDetails { name, kind, pcie, rombar, x_vga }
+        DeviceDetails { name, kind, pcie, rombar, x_vga, gid: None }
     }
 
     /// Returns whether an address is on the bus of a PCI Express port.

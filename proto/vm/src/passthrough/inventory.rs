@@ -133,7 +133,7 @@ impl Inventory {
     pub fn mapped(&self, mapping: &DeviceMapping) -> Vec<&Function> {
         match mapping {
             DeviceMapping::Pci { address, id, .. } => self.functions_with_id(*address, *id),
-            DeviceMapping::Usb(_) => Vec::new(),
+            DeviceMapping::Usb(_) | DeviceMapping::Char(_) => Vec::new(),
         }
     }
 

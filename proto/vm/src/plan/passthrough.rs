@@ -67,7 +67,10 @@ impl Draft<'_> {
     }
 
     fn add_device(&mut self, options: &DeviceOptions) -> Result<()> {
-        let DeviceOptions { name, pcie, rombar, x_vga } = options;
+        let DeviceOptions { name, pcie, rombar, x_vga, gid } = options;
+        if gid.is_some() {
+            fail_at!("gid", Invalid, "the option gid is only for containers: leave it out");
+        }
         let (mapping, warning) = admit(self.host, name).map_err(|why| why.at(DEVICE_FIELD))?;
         self.warnings.extend(warning);
         let kind = mapping.kind();

@@ -84,11 +84,11 @@ pub struct SetArgs {
     /// Remove a network card, such as net1
     #[arg(long, value_name = "CARD", value_delimiter = ',')]
     remove_net: Vec<String>,
-    /// Add a PCI or USB device by its name in `peerage device list`, or change its options; the keys
-    /// are pcie, rombar and x-vga, each with =0 or =1
+    /// Add a device by its name in `peerage device list`, or change its options; the keys are pcie,
+    /// rombar and x-vga, each with =0 or =1, and for a container gid
     #[arg(long, value_name = "NAME[,KEY=VALUE]", alias = "set-device")]
     add_device: Vec<DeviceOptions>,
-    /// Remove a PCI or USB device
+    /// Remove a device of the host
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     remove_device: Vec<DeviceName>,
     /// The image in the CD drive, or none

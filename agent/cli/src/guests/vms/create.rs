@@ -59,8 +59,8 @@ pub struct CreateArgs {
     /// or none; can be repeated [default: one, preferably on a network that gives an address]
     #[arg(long, value_parser = parse_net_or_none, add = network_completer())]
     net: Vec<OrNone<NicOptions>>,
-    /// A PCI or USB device by its name in `peerage device list`; the keys are pcie, rombar and x-vga,
-    /// each with =0 or =1; can be repeated
+    /// A device by its name in `peerage device list`; the keys are pcie, rombar and x-vga, each with
+    /// =0 or =1, and for a container gid; can be repeated
     #[arg(long, value_name = "NAME[,KEY=VALUE]")]
     device: Vec<DeviceOptions>,
     #[command(flatten)]

@@ -70,6 +70,9 @@ fn add_container_rows(table: &mut Table, vm: &VmDetails, container: &ContainerDe
     for net in &vm.nets {
         table.add_field(&net.name, &format_net(net));
     }
+    for device in &vm.devices {
+        table.add_field(&device.name.item(), &device.to_string());
+    }
 
     table.add_field("nesting", &container.nesting.to_string());
     if let Some(uid) = container.root_uid {

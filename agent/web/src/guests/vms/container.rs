@@ -12,6 +12,7 @@ use super::create_fields::{
 };
 use super::details::container_has_field;
 use super::fields::{NamedControl, device_controls, vm_controls};
+use super::passthrough::render_device_group;
 use super::widgets::entries::{Entries, EntryError};
 use super::widgets::{Group, Widgets, render_warning};
 use crate::page::with_inline_code;
@@ -53,6 +54,7 @@ pub(super) fn render_create_fields(widgets: &Widgets<'_>, offer: &NodeOffer<'_>)
         }
         (Group { title: labels.hardware, about: labels.defaults_suffice, is_open: true }.render(&hardware))
         (render_advanced(widgets, host))
+        (render_device_group(widgets, &host.devices))
     }
 }
 

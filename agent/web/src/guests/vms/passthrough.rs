@@ -1,4 +1,4 @@
-//! The fields of Create VM and of the Hardware page for the PCI and USB devices of a VM's host.
+//! The fields of Create VM and of the Hardware page for the devices of a guest's host.
 
 use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
@@ -6,6 +6,7 @@ use peerage_api::ApiResult;
 use peerage_api::guests::devices::{
     DeviceDetails, DeviceKind, DeviceName, DeviceOptions, ListHostDevices, NamedDevice,
 };
+use peerage_inventory::Kind;
 
 use super::target::VmView;
 use super::widgets::choices::Choices;
@@ -23,6 +24,7 @@ pub(super) async fn fetch_offers(page: &VmView) -> ApiResult<Vec<NamedDevice>> {
     let request = ListHostDevices { node: page.guest.node_id.clone() };
     let mut named = page.view.call(request).await?.named;
     named.retain(|offer| page.vm.devices.iter().all(|device| device.name != offer.name));
+    named.retain(|offer| offer.kind.guest_kind() == page.vm.id.kind());
     Ok(named)
 }
 
@@ -44,9 +46,20 @@ pub(super) fn render_new_device_fields(
     };
     html! {
         @if offers.is_empty() { (render_warning(&nothing_offered)) }
-        (widgets.field("device", labels.device).help(labels.device_help).select(&choices))
-        @if offers.iter().any(|offer| offer.kind == DeviceKind::Pci) { (render_option_fields(widgets)) }
+        (render_device_field(widgets, page.vm.id.kind(), &choices))
+        @if offers.iter().any(|offer| offer.kind != DeviceKind::Usb) {
+            (render_option_fields(widgets, page.vm.id.kind()))
+        }
     }
+}
+
+fn render_device_field(widgets: &Widgets<'_>, kind: Kind, choices: &Choices) -> Markup {
+    let labels = &widgets.view.messages().passthrough;
+    let help = match kind {
+        Kind::Vm => labels.device_help,
+        Kind::Container => labels.container_device_help,
+    };
+    widgets.field("device", labels.device).help(help).select(choices)
 }
 
 /// Renders the group of Create VM that gives the VM one of the `offered` devices, if there are any.
@@ -67,8 +80,8 @@ pub(super) fn render_device_group(widgets: &Widgets<'_>, offered: &[DeviceName])
 
     let choices = Choices::blank(messages.forms.not_set).names(&names);
     let fields = html! {
-        (widgets.field("device", labels.device).help(labels.device_help).select(&choices))
-        (render_option_fields(widgets))
+        (render_device_field(widgets, widgets.view.kind_to_create(), &choices))
+        (render_option_fields(widgets, widgets.view.kind_to_create()))
     };
     let is_open = widgets.has_entry_or_error(&["device"]);
     Group { title: labels.host_device, about: &about, is_open }.render(&fields)
@@ -79,15 +92,19 @@ pub(super) fn parse_device_group(
     view: &View,
     entries: &Entries,
 ) -> Result<Vec<DeviceOptions>, EntryError> {
-    if ["device", "pcie", "rombar", "x_vga"].iter().all(|name| entries.text(name).is_none()) {
+    if ["device", "pcie", "rombar", "x_vga", "gid"].iter().all(|name| entries.text(name).is_none())
+    {
         return Ok(Vec::new());
     }
     let name = entries.require("device", view.messages().forms.choose_one)?;
     Ok(vec![parse_options(name, entries)?])
 }
 
-pub(super) fn render_option_fields(widgets: &Widgets<'_>) -> Markup {
+pub(super) fn render_option_fields(widgets: &Widgets<'_>, kind: Kind) -> Markup {
     let labels = &widgets.view.messages().passthrough;
+    if kind == Kind::Container {
+        return widgets.field("gid", labels.gid).help(labels.gid_help).input();
+    }
     let choices =
         Choices::blank(labels.default).option("true", labels.on).option("false", labels.off);
     html! {
@@ -101,6 +118,7 @@ pub(super) fn prefill(device: &DeviceDetails, entries: &mut Entries) {
     entries.set("pcie", device.pcie);
     entries.set("rombar", device.rombar);
     entries.set("x_vga", device.x_vga);
+    entries.set("gid", device.gid.unwrap_or_default());
 }
 
 pub(super) fn parse_options(
@@ -112,5 +130,6 @@ pub(super) fn parse_options(
         pcie: entries.parse("pcie")?,
         rombar: entries.parse("rombar")?,
         x_vga: entries.parse("x_vga")?,
+        gid: entries.parse("gid")?,
     })
 }

@@ -4,8 +4,8 @@ texts! {
     /// Messages for PCI and USB passthrough.
     Passthrough {
         devices: "Devices", "裝置";
-        named: "Devices for VMs", "供虛擬機使用的裝置";
-        none_named: "No device of this node has a name, so no VM can have one.", "這個節點上沒有已命名的裝置，因此虛擬機無法使用任何裝置。";
+        named: "Devices for guests", "供客體使用的裝置";
+        none_named: "No device of this node has a name, so no guest can have one.", "這個節點上沒有已命名的裝置，因此客體無法使用任何裝置。";
         how_to_name(&str): |node| format!("To name a device, run this as root on {node}:"), |node| format!("若要為裝置命名，請在 {node} 上以 root 執行：");
         pci: "PCI devices", "PCI 裝置";
         usb: "USB devices", "USB 裝置";
@@ -15,7 +15,7 @@ texts! {
         port: "Port", "連接埠";
         group: "IOMMU group", "IOMMU 群組";
         driver: "Driver", "驅動程式";
-        vms: "VMs", "虛擬機";
+        vms: "Guests", "客體";
         status: "Status", "狀態";
         available: "Available", "可用";
         unavailable: "Unavailable", "無法使用";
@@ -27,6 +27,10 @@ texts! {
         none_offered: "Root has named no further device on this node.", "root 尚未在這個節點上為其他裝置命名。";
         device_help: "The VM then migrates only while it is stopped, and cannot run together with another VM that has the device.", "之後虛擬機只能在停止時遷移，也不能與其他擁有此裝置的虛擬機同時執行。";
         remove_means: "The host gets the device back when the VM stops. Nothing on the device is deleted.", "虛擬機停止後，裝置會交還給主機。裝置上的資料不會被刪除。";
+        container_device_help: "The container sees it at the same path as the host, which keeps it too.", "容器會在與主機相同的路徑看到此裝置，主機仍可繼續使用。";
+        container_remove_means: "The container loses the device at once.", "容器會立即失去此裝置。";
+        gid: "Group ID", "群組 ID";
+        gid_help: "The container's group that may use the device besides root, such as that of render or dialout.", "除了 root 之外可使用此裝置的容器群組，例如 render 或 dialout。";
         default: "Default", "預設";
         on: "On", "開啟";
         off: "Off", "關閉";

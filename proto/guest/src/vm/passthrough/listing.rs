@@ -1,5 +1,6 @@
 //! What users see of the PCI and USB devices of a host.
 
+use peerage_inventory::Kind;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +14,8 @@ pub enum DeviceKind {
     Pci,
     /// USB.
     Usb,
+    /// A character device in `/dev`, which only containers can have.
+    Char,
 }
 
 impl DeviceKind {
@@ -21,6 +24,7 @@ impl DeviceKind {
         match self {
             Self::Pci => "pci",
             Self::Usb => "usb",
+            Self::Char => "char",
         }
     }
 
@@ -29,6 +33,15 @@ impl DeviceKind {
         match self {
             Self::Pci => "PCI",
             Self::Usb => "USB",
+            Self::Char => "char",
+        }
+    }
+
+    /// Returns the kind of guest that can have such a device.
+    pub const fn guest_kind(self) -> Kind {
+        match self {
+            Self::Pci | Self::Usb => Kind::Vm,
+            Self::Char => Kind::Container,
         }
     }
 }
@@ -38,7 +51,7 @@ impl DeviceKind {
 pub struct HostDevices {
     /// What the host lacks for PCI passthrough, each with its remedy.
     pub missing: Vec<String>,
-    /// The devices that root has named, which VMs can have.
+    /// The devices that root has named, which guests can have.
     pub named: Vec<NamedDevice>,
     /// All PCI functions except bridges, by address.
     pub pci: Vec<PciFunction>,
@@ -53,13 +66,13 @@ pub struct NamedDevice {
     pub name: DeviceName,
     /// Its bus.
     pub kind: DeviceKind,
-    /// Its PCI address, or its USB ID or port.
+    /// Its PCI address, its USB ID or port, or its path.
     pub selector: String,
     /// Its vendor and model. Empty while the device is absent.
     pub description: String,
     /// Why a VM would not get it now.
     pub problem: Option<String>,
-    /// The VMs that have it in their hardware. Only those that the caller may see are listed.
+    /// The guests that have it in their hardware. Only those that the caller may see are listed.
     pub vms: Vec<DeviceUser>,
     /// Whether a running VM holds it, which may be one that the caller may not see.
     pub in_use: bool,

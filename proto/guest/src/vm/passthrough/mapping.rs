@@ -21,20 +21,25 @@ pub enum ParseDeviceError {
     /// An invalid [`DeviceSelector`].
     #[error(
         "{0:?} does not identify a device: write a PCI address such as 0000:01:00.0, a PCI card \
-         such as 0000:01:00, a USB ID such as 046d:c52b, or a USB port such as 3-1.2"
+         such as 0000:01:00, a USB ID such as 046d:c52b, a USB port such as 3-1.2, or a path such \
+         as /dev/net/tun"
     )]
     Selector(String),
     /// An invalid [`DeviceId`].
     #[error("{0:?} is not the ID of a device: write VENDOR:PRODUCT, such as 046d:c52b")]
     Id(String),
     /// An invalid combination of keys in a [`DeviceMapping`].
-    #[error("a device needs either `pci` and `id`, with an optional `rom`, or only `usb`")]
+    #[error(
+        "a device needs either `pci` and `id`, with an optional `rom`, or only `usb` or `char`"
+    )]
     Keys,
     /// A ROM file that is not an absolute path.
     #[error("the ROM file of a device needs an absolute path")]
     Rom,
     /// An invalid option of a VM's device.
-    #[error("{0:?} is not an option of a device: use pcie, rombar or x-vga, each with =0 or =1")]
+    #[error(
+        "{0:?} is not an option of a device: use pcie, rombar or x-vga, each with =0 or =1, or gid=NUMBER"
+    )]
     Option(String),
     /// An invalid [`DeviceName`].
     #[error(transparent)]
@@ -75,6 +80,18 @@ pub enum UsbSelector {
     Port(String),
 }
 
+/// The path of a character device below `/dev`.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub struct DevicePath(String);
+
+impl DevicePath {
+    /// Returns the path.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
 /// What root types to choose a device.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DeviceSelector {
@@ -82,6 +99,8 @@ pub enum DeviceSelector {
     Pci(PciSelector),
     /// A USB device.
     Usb(UsbSelector),
+    /// A character device.
+    Char(DevicePath),
 }
 
 /// The device that a name stands for on one host.
@@ -99,6 +118,8 @@ pub enum DeviceMapping {
     },
     /// A USB device.
     Usb(UsbSelector),
+    /// A character device.
+    Char(DevicePath),
 }
 
 #[derive(Deserialize)]
@@ -108,6 +129,7 @@ struct MappingTable {
     id: Option<DeviceId>,
     rom: Option<String>,
     usb: Option<UsbSelector>,
+    char: Option<DevicePath>,
 }
 
 impl TryFrom<MappingTable> for DeviceMapping {
@@ -118,10 +140,15 @@ impl TryFrom<MappingTable> for DeviceMapping {
             return Err(ParseDeviceError::Rom);
         }
         match table {
-            MappingTable { pci: Some(address), id: Some(id), rom, usb: None } => {
+            MappingTable { pci: Some(address), id: Some(id), rom, usb: None, char: None } => {
                 Ok(Self::Pci { address, id, rom })
             }
-            MappingTable { pci: None, id: None, rom: None, usb: Some(usb) } => Ok(Self::Usb(usb)),
+            MappingTable { pci: None, id: None, rom: None, usb: Some(usb), char: None } => {
+                Ok(Self::Usb(usb))
+            }
+            MappingTable { pci: None, id: None, rom: None, usb: None, char: Some(path) } => {
+                Ok(Self::Char(path))
+            }
             _ => Err(ParseDeviceError::Keys),
         }
     }
@@ -133,14 +160,16 @@ impl DeviceMapping {
         match self {
             Self::Pci { .. } => DeviceKind::Pci,
             Self::Usb(_) => DeviceKind::Usb,
+            Self::Char(_) => DeviceKind::Char,
         }
     }
 
-    /// Returns the address, ID or port that root has given.
+    /// Returns the address, ID, port or path that root has given.
     pub fn selector(&self) -> String {
         match self {
             Self::Pci { address, .. } => address.to_string(),
             Self::Usb(selector) => selector.to_string(),
+            Self::Char(path) => path.0.clone(),
         }
     }
 
@@ -236,12 +265,28 @@ impl TryFrom<String> for UsbSelector {
     }
 }
 
+impl TryFrom<String> for DevicePath {
+    type Error = ParseDeviceError;
+
+    fn try_from(text: String) -> Result<Self, ParseDeviceError> {
+        let is_plain = text
+            .strip_prefix("/dev/")
+            .is_some_and(|rest| rest.split('/').all(|name| !["", ".", ".."].contains(&name)));
+        // Any user can put a link to another device into /dev/shm.
+        if !is_plain || text.starts_with("/dev/shm/") || text.contains(char::is_control) {
+            return Err(selector_error(&text));
+        }
+        Ok(Self(text))
+    }
+}
+
 impl FromStr for DeviceSelector {
     type Err = ParseDeviceError;
 
     fn from_str(text: &str) -> Result<Self, ParseDeviceError> {
         match PciSelector::parse(text) {
             Some(address) => Ok(Self::Pci(address)),
+            None if text.starts_with('/') => text.to_owned().try_into().map(Self::Char),
             None => text.to_owned().try_into().map(Self::Usb),
         }
     }

@@ -11,9 +11,9 @@ mod tests;
 
 pub use listing::{DeviceKind, DeviceUser, HostDevices, NamedDevice, PciFunction, UsbDevice};
 pub use mapping::{
-    DeviceId, DeviceMapping, DeviceMappings, DeviceSelector, ParseDeviceError, PciSelector,
-    UsbSelector,
+    DeviceId, DeviceMapping, DeviceMappings, DevicePath, DeviceSelector, ParseDeviceError,
+    PciSelector, UsbSelector,
 };
-pub use options::{DeviceDetails, DeviceOptions};
+pub use options::{DeviceDetails, DeviceOptions, ITEM_PREFIX};
 
 pub use super::names::DeviceName;

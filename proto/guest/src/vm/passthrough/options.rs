@@ -10,10 +10,10 @@ use super::listing::DeviceKind;
 use super::mapping::ParseDeviceError;
 use crate::vm::names::DeviceName;
 
-/// Precedes a device's name in a boot order and in a pending change.
-const ITEM_PREFIX: &str = "device-";
+/// Precedes a device's name in a boot order, in a pending change, and in a container's instance.
+pub const ITEM_PREFIX: &str = "device-";
 
-/// A device of the host that a VM gets. The options apply to PCI devices. Those that are left out
+/// A device of the host that a guest gets. Except for `gid`, the options apply to PCI devices. Those that are left out
 /// have their defaults, or keep their values if the VM already has the device.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -29,6 +29,9 @@ pub struct DeviceOptions {
     /// Whether it is the guest's primary GPU, with the legacy VGA ranges. The default is false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub x_vga: Option<bool>,
+    /// The group of a container that may use it besides root. The default is 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gid: Option<u16>,
 }
 
 /// A device of the host in the hardware of a VM.
@@ -44,6 +47,9 @@ pub struct DeviceDetails {
     pub rombar: bool,
     /// Whether it is the guest's primary GPU.
     pub x_vga: bool,
+    /// The group of a container that may use it besides root.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gid: Option<u16>,
 }
 
 impl DeviceName {
@@ -60,14 +66,14 @@ impl DeviceName {
 
 impl From<DeviceName> for DeviceOptions {
     fn from(name: DeviceName) -> Self {
-        Self { name, pcie: None, rombar: None, x_vga: None }
+        Self { name, pcie: None, rombar: None, x_vga: None, gid: None }
     }
 }
 
 impl FromStr for DeviceOptions {
     type Err = ParseDeviceError;
 
-    /// Parses `NAME[,KEY=0|1]...`, with the keys of Proxmox VE's `hostpci`.
+    /// Parses `NAME[,KEY=VALUE]...`, with the keys of Proxmox VE's `hostpci` and `dev`.
     fn from_str(text: &str) -> Result<Self, ParseDeviceError> {
         let mut parts = text.split(',');
         let name: DeviceName = parts.next().unwrap_or_default().parse()?;
@@ -75,6 +81,10 @@ impl FromStr for DeviceOptions {
         for part in parts {
             let invalid = || ParseDeviceError::Option(format!("{part:.80}"));
             let (key, value) = part.split_once('=').ok_or_else(invalid)?;
+            if key == "gid" {
+                options.gid = Some(value.parse().map_err(|_| invalid())?);
+                continue;
+            }
             let is_on = match value {
                 "1" | "on" | "yes" | "true" => true,
                 "0" | "off" | "no" | "false" => false,
@@ -103,6 +113,9 @@ impl fmt::Display for DeviceDetails {
             if self.x_vga {
                 f.write_str(",x-vga=1")?;
             }
+        }
+        if let Some(gid) = self.gid {
+            write!(f, ",gid={gid}")?;
         }
         Ok(())
     }

@@ -13,11 +13,13 @@ fn selectors_are_read_as_in_proxmox_ve() {
         ("10000:e1:00.0", "PCI 10000:e1:00.0"),
         ("0020:1610", "USB 0020:1610"),
         ("3-8", "USB 3-8"),
+        ("/dev/net/tun", "char /dev/net/tun"),
         ("1-1.4.2", "USB 1-1.4.2"),
     ] {
         let parsed = match text.parse().unwrap() {
             DeviceSelector::Pci(address) => format!("PCI {address}"),
             DeviceSelector::Usb(selector) => format!("USB {selector}"),
+            DeviceSelector::Char(path) => format!("char {}", path.as_str()),
         };
         assert_eq!(parsed, expected);
     }
@@ -36,6 +38,10 @@ fn mapping_needs_the_keys_of_one_bus() {
         json!({"pci": "01:00", "id": "10de:1b80", "usb": "3-8"}),
         json!({"pci": "01:00", "id": "10de:1b80", "rom": "a.rom"}),
         json!({"usb": "3-8", "rom": "/a.rom"}),
+        json!({"usb": "3-8", "char": "/dev/net/tun"}),
+        json!({"char": "/etc/shadow"}),
+        json!({"char": "/dev/../etc/shadow"}),
+        json!({"char": "/dev/shm/tun"}),
     ] {
         assert!(parse(table.clone()).is_err(), "{table}");
     }
@@ -45,7 +51,17 @@ fn mapping_needs_the_keys_of_one_bus() {
 fn request_for_a_device_names_no_address_or_file() {
     let options: DeviceOptions = "gpu,pcie=1,rombar=0,x-vga=1".parse().unwrap();
     assert_eq!([options.pcie, options.rombar, options.x_vga], [true, false, true].map(Some));
-    for text in ["0000:01:00.0", "3-8", "gpu,romfile=a.rom", "gpu,pcie", "gpu,pcie=2", "a'b", ""] {
+    for text in [
+        "0000:01:00.0",
+        "3-8",
+        "gpu,romfile=a.rom",
+        "gpu,pcie",
+        "gpu,pcie=2",
+        "a'b",
+        "",
+        "/dev/mem",
+        "gpu,gid=-1",
+    ] {
         assert!(text.parse::<DeviceOptions>().is_err(), "{text}");
     }
 }

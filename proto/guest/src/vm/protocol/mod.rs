@@ -285,11 +285,9 @@ impl VmRequest {
                 | BackupRequest::Send(id),
             ) if id.uuid.is_container() => None,
             Self::Backup(BackupRequest::Receive(..)) => None,
-            Self::DescribeHost
-            | Self::AdjustBalloons
-            | Self::ListDevices
-            | Self::Ownership(_)
-            | Self::Failover(_) => Some(Kind::Vm),
+            Self::DescribeHost | Self::AdjustBalloons | Self::Ownership(_) | Self::Failover(_) => {
+                Some(Kind::Vm)
+            }
             _ => self.guest().map(VmId::kind),
         }
     }

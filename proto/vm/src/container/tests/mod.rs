@@ -7,6 +7,7 @@ mod setup;
 mod tar;
 
 use peerage_guest::vm::ByteSize;
+use peerage_guest::vm::passthrough::DeviceMappings;
 use serde_json::{Value, from_value, json};
 
 use super::{ContainerHost, ContainerSpec, Location, Plan, plan_create};
@@ -92,6 +93,10 @@ impl ContainerHost for TestHost {
 
     fn container(&self, _: &peerage_guest::vm::VmId) -> Result<Option<ContainerSpec>> {
         Ok(Some(self.spec(json!({}))))
+    }
+
+    fn devices(&self) -> DeviceMappings {
+        from_value(json!({"tun": {"char": "/dev/net/tun"}, "stick": {"usb": "3-8"}})).unwrap()
     }
 
     fn may_pass_directories(&self) -> bool {

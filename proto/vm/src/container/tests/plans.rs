@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use peerage_guest::vm::ByteSize;
 use serde_json::{Value, from_value, json};
 
-use super::{GENEROUS, STRICT, assert_refused};
+use super::{GENEROUS, STRICT, TestHost, assert_refused};
 use crate::backup::Manifest;
 use crate::container::{
     ContainerSpec, InstanceConfig, Startability, plan_arrival, plan_change, plan_clone,
     plan_restore, plan_rollback, project_config,
 };
+use crate::format::{FIREWALL_FORMAT, Stored as _};
 
 fn with_host_access() -> ContainerSpec {
     let mounts = json!([{"source": "/srv/media/", "path": "/media", "read_only": true}]);
@@ -168,4 +169,40 @@ fn container_with_high_ids_has_no_pending_change_of_its_range() {
     let started = ContainerSpec { has_high_ids: true, ..with_host_access() };
     let changed = change(&started, json!({"remove_mounts": ["/media"]})).unwrap();
     assert_eq!(changed.changes_since(&started), []);
+}
+
+#[test]
+fn device_needs_its_name_on_the_host_and_the_privilege() {
+    let with = |device: Value| json!({"devices": [device]});
+    assert_refused(STRICT.create(with(json!({"name": "tun"}))), "guest.passthrough");
+    assert_refused(GENEROUS.create(with(json!({"name": "mem"}))), "no device named mem");
+    assert_refused(GENEROUS.create(with(json!({"name": "stick"}))), "a device for VMs");
+    assert_refused(
+        GENEROUS.create(with(json!({"name": "tun", "pcie": true}))),
+        "only the option gid",
+    );
+    let spec = GENEROUS.spec(with(json!({"name": "tun", "gid": 44})));
+    assert_eq!(spec.lowest_format(), FIREWALL_FORMAT);
+    assert!(spec.detached().devices.is_empty());
+
+    // A container keeps its own device without the privilege, and a copy gets none.
+    assert_eq!(plan_rollback(&STRICT, &spec, &spec).unwrap().spec.devices, spec.devices);
+    let in_place = plan_restore(&STRICT, &spec, Some(&spec), &Default::default()).unwrap();
+    assert_eq!(in_place.spec.devices, spec.devices);
+    let name = "copy".parse().unwrap();
+    let clone = |host: &TestHost| plan_clone(host, &spec, &name, &Default::default()).unwrap();
+    assert_eq!(clone(&GENEROUS).spec.devices, spec.devices);
+    assert!(clone(&STRICT).spec.devices.is_empty());
+    let without = change(&spec, json!({"remove_devices": ["tun"]})).unwrap();
+    assert!(plan_rollback(&STRICT, &without, &spec).unwrap().spec.devices.is_empty());
+
+    assert_eq!(plan_arrival(&GENEROUS, &spec, None).unwrap().spec, spec);
+    let mut foreign = spec.clone();
+    foreign.devices[0].name = "mem".parse().unwrap();
+    assert_refused(plan_arrival(&GENEROUS, &foreign, None), "no device named mem");
+    let restored = plan_restore(&GENEROUS, &foreign, None, &Default::default()).unwrap();
+    assert!(restored.spec.devices.is_empty() && restored.warnings[0].contains("mem is left out"));
+    let mut forged = json!(spec);
+    forged["devices"][0]["name"] = json!("/dev/mem");
+    assert!(from_value::<ContainerSpec>(forged).is_err());
 }

@@ -4,7 +4,7 @@
 //! input of a field, and `get` returns its current value as text.
 
 use maud::{Markup, html};
-use peerage_api::guests::devices::NamedDevice;
+use peerage_api::guests::devices::{DeviceKind, NamedDevice};
 use peerage_api::guests::vms::fields::{
     CD_FIELDS, DISK_FIELDS, DISK_SIZE, NIC_FIELDS, VmField, fields_in_row,
 };
@@ -115,7 +115,10 @@ pub(super) fn render_fields(
             div.break { code { (mount.source) } }
         },
         EditKind::AddDevice => render_new_device_fields(page, widgets, devices),
-        EditKind::SetDevice(_) => render_option_fields(widgets),
+        EditKind::SetDevice(_) => render_option_fields(widgets, page.vm.id.kind()),
+        EditKind::RemoveDevice(device) if device.kind == DeviceKind::Char => {
+            html! { p { (view.messages().passthrough.container_remove_means) } }
+        }
         EditKind::RemoveDevice(_) => html! { p { (view.messages().passthrough.remove_means) } },
         EditKind::RemoveCard(card) => html! {
             p { (labels.remove_card_means) }

@@ -144,7 +144,7 @@ fn render_header_buttons(page: &VmView, may_modify: bool) -> Markup {
                 @if has_virtual_hardware {
                     a.btn href={ (url) "/add-cd" } { (Icon::PLUS) (labels.add_cd) }
                 }
-                @if has_virtual_hardware && may_pass_devices(page) {
+                @if may_pass_devices(page) {
                     a.btn href={ (url) "/add-device" } {
                         (Icon::PLUS) (view.messages().passthrough.add_device)
                     }

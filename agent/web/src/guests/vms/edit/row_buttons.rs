@@ -102,7 +102,7 @@ fn device_buttons(page: &VmView, name: &str) -> Vec<RowButton> {
     }
     if let Some(device) = vm.devices.iter().find(|device| device.name.item() == name) {
         let remove = RowButton::new("remove-device", name, lists.remove);
-        if device.kind == DeviceKind::Pci && may_pass_devices(page) {
+        if device.kind != DeviceKind::Usb && may_pass_devices(page) {
             return vec![RowButton::new("set-device", name, lists.edit), remove];
         }
         return vec![remove];

@@ -7,7 +7,11 @@ use crate::system::hosts::vms::site::{prints, refuses, run, wait_for};
 
 const AS_USER: &str = "runuser -u nobody -- peerage guest";
 
-with_each_engine!(directories_and_nesting_are_only_as_root_lists_them, privileges_are_those_of_vms);
+with_each_engine!(
+    directories_and_nesting_are_only_as_root_lists_them,
+    privileges_are_those_of_vms,
+    device_is_only_as_root_names_it
+);
 
 fn allow_media_and_nesting(host: &Host) {
     run(
@@ -92,4 +96,41 @@ fn privileges_are_those_of_vms(kind: Engine) {
     wait_for(host, "peerage guest list", "own");
     refuses(host, "peerage guest remove pve-1/own --yes", "only for");
     refuses(host, "peerage guest start pve-1/own", "helper allow guests");
+}
+
+fn device_is_only_as_root_names_it(kind: Engine) {
+    let Some(site) = container_site(kind, 1) else { return };
+    let host = &site[0];
+    let read = |guest: &str| inside(guest, "head -c 3 /dev/dri/renderD200 | wc -c");
+    run(host, &format!("peerage guest create pve-1/a {TINY} --ip 10.7.0.5/24 --start"));
+    let by_hand = format!("config device add {} x unix-char source=/dev/zero", instance(host, "a"));
+    refuses(host, &engine(&by_hand), "forbidden");
+    refuses(host, "peerage guest set a --add-device gpu", "no device named gpu");
+    refuses(host, "peerage device add gpu /dev/dri/renderD200", "no character device");
+
+    run(
+        host,
+        "mkdir -p /dev/dri; ln -s /dev/zero /dev/dri/renderD200
+        peerage device add gpu /dev/dri/renderD200; peerage device add tun /dev/net/tun
+        peerage guest set a --add-device gpu --add-device tun",
+    );
+    assert_eq!(run(host, &read("a")), "3");
+    prints(host, "peerage device list", "/dev/dri/renderD200");
+    run(
+        host,
+        "peerage guest snapshot add a one; peerage guest snapshot rollback a one --yes
+        peerage guest clone a b --start",
+    );
+    for guest in ["a", "b"] {
+        assert_eq!(run(host, &read(guest)), "3");
+        run(host, &inside(guest, "test -c /dev/net/tun"));
+    }
+
+    // The snapshot still has the device in the engine.
+    run(host, "peerage device remove gpu; peerage device remove tun");
+    run(host, &inside("a", "test ! -e /dev/dri/renderD200"));
+    prints(host, "peerage guest hardware b", "runs without the device gpu");
+    prints(host, "peerage guest snapshot rollback a one --yes; peerage guest hardware a", "disk0");
+    run(host, &inside("a", "test ! -e /dev/dri/renderD200"));
+    run(host, "peerage guest set b --remove-device gpu,tun; peerage guest set a --cores 1");
 }
