@@ -138,7 +138,7 @@ pub enum Command {
     /// others (`[[link]]`, `advertise`), and `peerage links set` overrides both until
     /// `peerage links auto`.
     Links(cluster::links::LinksArgs),
-    /// Show the CPU, memory, disk and network usage of each node
+    /// Show the CPU, memory, disk and network usage of the nodes and the running guests
     Top(monitor::top::TopArgs),
     /// Show who did what on all nodes, and follow or cancel running tasks
     #[command(subcommand)]

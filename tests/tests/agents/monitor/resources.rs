@@ -59,7 +59,7 @@ fn top_prints_every_node_and_agrees_with_free_and_df() {
     for (row, name) in rows.as_array().unwrap().iter().zip(["pve-1", "pve-2"]) {
         assert_eq!(
             Vec::from_iter(row.as_object().unwrap().keys()),
-            ["age_s", "cpu", "disks", "memory_total", "memory_used", "node"]
+            ["age_s", "cpu", "disks", "guests", "memory_total", "memory_used", "node"]
         );
         assert_eq!((&row["node"], &row["disks"][0]["mount"]), (&json!(name), &json!("/")));
         assert!((0.0..=1.0).contains(&row["cpu"].as_f64().unwrap()), "{row}");

@@ -18,6 +18,7 @@ mod pools;
 mod quotas;
 mod recovery;
 mod stale_pages;
+mod top;
 
 use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet, ProcessOutput};
