@@ -233,6 +233,11 @@ pub enum Command {
     /// Manage pools of guests, which share permissions and backup jobs
     #[command(subcommand)]
     Pool(guests::pool::PoolCommand),
+    /// Manage the rules that keep guests apart, together or on certain nodes
+    ///
+    /// New guests, migrations, drains, recoveries and failover obey them. See `peerage guide affinity`.
+    #[command(subcommand)]
+    Affinity(guests::affinity::AffinityCommand),
     /// Show whether VMs would fail over to another node, and disarm that for planned work
     ///
     /// `peerage guest set VM --failover true` turns it on. See `peerage guide failover`.
@@ -350,6 +355,9 @@ pub async fn run_command(command: Command, client: Client, console: &mut Console
             objects::run_notification_command(command, client, console).await
         }
         Command::Pool(command) => guests::pool::run_pool_command(command, client, console).await,
+        Command::Affinity(command) => {
+            guests::affinity::run_affinity_command(command, client, console).await
+        }
         Command::Failover(command) => {
             guests::failover::run_failover_command(command, client, console).await
         }

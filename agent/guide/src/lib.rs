@@ -50,6 +50,7 @@ topics![
     "replication",
     "recovery",
     "failover",
+    "affinity",
     "consoles",
     "permissions",
     "pools",

@@ -244,6 +244,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     spawn(vms.clone().run_firewall());
     spawn(vms.clone().run_vmids());
     spawn(vms.clone().run_quotas());
+    spawn(vms.clone().run_affinity_checks());
     spawn(vms.clone().run_backup_checks());
     spawn(vms.clone().run_migrations(bulk_connections));
 

@@ -228,6 +228,7 @@ fn setup_commands(route: &str) -> &'static [&'static str] {
             "settings set storage/vault type=dir path=/mnt/vault content=backup",
             "guest backup-job add nightly --storage vault",
         ],
+        _ if route.contains(" affinity-rules/") => &["affinity add db --apart tag:db"],
         _ if route.contains(" replication-jobs/") => {
             &["guest replication-job add nightly --to pve-2"]
         }

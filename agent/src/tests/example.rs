@@ -148,6 +148,10 @@ impl Examples {
             "storage" if operation.contains("backup") => json!("vault"),
             "options" if operation.starts_with("backup-jobs") => json!({"storage": "vault"}),
             "options" if operation.starts_with("replication-jobs") => json!({"nodes": ["pve-2"]}),
+            "rule" if operation.starts_with("affinity") => json!("db"),
+            "options" if operation.starts_with("affinity") => {
+                json!({"kind": "apart", "guests": "tag:db"})
+            }
             "fingerprint" if operation.starts_with("backup/") => json!("00"),
             "owner" => json!("pve-2"),
             "job" => json!("nightly"),

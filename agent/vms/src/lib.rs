@@ -3,6 +3,7 @@
 //! The helper's workers own all state. This service gives them the settings, runs them as jobs, and
 //! has their unfinished work recovered. The API handlers authorize the requests.
 
+pub mod affinity;
 mod backups;
 mod dns_servers;
 mod failover;
@@ -43,7 +44,7 @@ pub use self::identity::{Provenance, Restoration, RestoredAs, SavedIdentity};
 pub use self::import::{ImportJob, Inheritance};
 pub use self::job::{FollowUp, JobExtras};
 use self::migration::WeakVms;
-pub use self::migration::{Delivery, MigrationOrder, Search};
+pub use self::migration::{AffinityMode, Delivery, MigrationOrder, Search};
 pub use self::migration_options::MigrationOptions;
 pub use self::quota::{QuotaClaim, allocation_of};
 pub use self::settings::{VmNetwork, VmSettings};

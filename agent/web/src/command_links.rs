@@ -38,6 +38,7 @@ const COMMANDS: &[(&str, Destination)] = {
         ("failover arm", Button(Page::Failover, |text| text.failover.arm)),
         ("failover disarm", Button(Page::Failover, |text| text.failover.disarm)),
         ("failover", Section(Page::Failover)),
+        ("affinity", Section(Page::Affinity)),
         ("firewall", Section(Page::Firewall)),
         ("network forward", Section(Page::Firewall)),
         ("guest list", Section(Page::Guests)),

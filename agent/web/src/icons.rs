@@ -17,6 +17,7 @@ impl Icon {
         Self("M2.5 5h11M11 2.5 13.5 5 11 7.5M13.5 11h-11M5 8.5 2.5 11 5 13.5");
     pub(super) const FIREWALL: Self =
         Self("M2 3h12v10H2zM2 6.3h12M2 9.7h12M8 3v3.3M5 6.3v3.4M11 6.3v3.4M8 9.7V13");
+    pub(super) const AFFINITY: Self = Self("M2 6h3.5v4H2zM10.5 6H14v4h-3.5zM8 2v12");
     pub(super) const REPLICATION: Self = Self("M2 2h6v5H2zM8 9h6v5H8zM4 9v2.5h2M12 7V4.5h-2");
     pub(super) const CONSOLE: Self = Self("M2 3h12v10H2zM4.5 6l2 2-2 2M8 10.5h3");
     pub(super) const HARDWARE: Self =

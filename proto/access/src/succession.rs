@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use peerage_backups::jobs::retarget_edits;
 use peerage_backups::lineage::FormerMember;
 use peerage_crdt::{Document, Edit, Path, Replica};
+use peerage_inventory::affinity::AffinityRule;
 use peerage_inventory::{TAG_RECORDS, VM_HOST_RECORDS, vm_index};
 use peerage_network::PortForward;
 use peerage_settings::{map_node_refs, system_record};
@@ -24,6 +25,7 @@ pub fn replacement_edits(
     let mut edits = Access::replace_node_edits(replica, old, new);
     edits.extend(vm_host_edits(replica, access, old, new));
     edits.extend(access.pools().replace_node_edits(old, new));
+    edits.extend(AffinityRule::replace_node_edits(replica, old, new));
     edits.extend(retarget_edits(replica, &old.to_string(), &new.to_string()));
     for forward in
         PortForward::all(replica).into_iter().filter(|forward| forward.node == old.to_string())

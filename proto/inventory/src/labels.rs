@@ -1,4 +1,4 @@
-//! User-assigned labels on nodes and guests (tags and maintenance state), as a view of the replica.
+//! What users assign to nodes and guests (tags, maintenance and affinity), as a view of the replica.
 //!
 //! `@tags/NODE` and `@tags/NODE/GUEST` have one field per tag, so tags added on both sides of a
 //! partition survive the merge. `@maintenance/NODE` has the field `state`, and one field for each
@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use super::engine::Engine;
 use super::guest::{GuestKey, sanitize_text};
 use super::hash::stable_hash;
+use crate::affinity::{self, AffinityRule};
 use crate::imports::pve_origins::{PveOrigin, VMID_TAG_PREFIX};
 
 /// Maximum number of tags on a node or guest.
@@ -41,6 +42,7 @@ pub struct Labels {
     /// Keyed by node, then by the hash of the guest's key (`None` for the node itself).
     tags: BTreeMap<NodeId, BTreeMap<Option<u64>, Vec<String>>>,
     maintenances: BTreeMap<NodeId, (Maintenance, Vec<DrainedGuest>)>,
+    affinity_rules: BTreeMap<String, AffinityRule>,
 }
 
 /// The maintenance state of a node. Alerts about the node are suppressed while it is in
@@ -118,28 +120,40 @@ pub enum TagError {
 impl Labels {
     /// Returns whether the view depends on the document at `path`.
     pub fn reads(path: &Path) -> bool {
-        path.begins_with(TAGS) || path.begins_with(MAINTENANCE)
+        path.begins_with(TAGS) || path.begins_with(MAINTENANCE) || path.begins_with(affinity::ROOT)
     }
 
     /// Builds the view from the replica.
     pub fn of(replica: &Replica) -> Self {
         let documents = replica.documents(TAGS).chain(replica.documents(MAINTENANCE));
-        Self::default().after(replica, documents.map(|(path, _)| path))
+        let labels = Self { affinity_rules: AffinityRule::all(replica), ..Self::default() };
+        labels.after(replica, documents.map(|(path, _)| path))
     }
 
     /// Returns a copy of the view, updated for the documents at the `changed` paths.
     #[must_use]
     pub fn after<'p>(&self, replica: &Replica, changed: impl Iterator<Item = &'p Path>) -> Self {
         let mut labels = self.clone();
+        let mut have_rules_changed = false;
         for path in changed {
             let document = replica.document(path).filter(|document| document.exists());
             if let Some(node) = path.as_str().strip_prefix(MAINTENANCE).and_then(parse_node) {
                 labels.update_maintenance(node, document);
             } else if let Some((node, guest)) = parse_tags_path(path) {
                 labels.update_tags(node, guest, document);
+            } else {
+                have_rules_changed |= path.begins_with(affinity::ROOT);
             }
         }
+        if have_rules_changed {
+            labels.affinity_rules = AffinityRule::all(replica);
+        }
         labels
+    }
+
+    /// Returns the affinity rules, by name.
+    pub fn affinity_rules(&self) -> &BTreeMap<String, AffinityRule> {
+        &self.affinity_rules
     }
 
     /// Returns the tags of a node.
@@ -329,7 +343,8 @@ impl DrainedGuest {
 }
 
 /// Rules that reserve tags for administrators: `registered-tags` and `user-tag-access` in the
-/// `options` document, the VMIDs that `import proxmox` has recorded, and the tags that firewall rules name.
+/// `options` document, the VMIDs that `import proxmox` has recorded, and the tags that firewall or
+/// affinity rules name.
 #[derive(Debug)]
 pub struct TagRules {
     registered: BTreeSet<String>,
@@ -361,6 +376,9 @@ impl TagRules {
             PveOrigin::all(replica).map(|origin| format!("{VMID_TAG_PREFIX}{}", origin.vmid)),
         );
         registered.extend(peerage_firewall::Settings::read(replica).named_tags());
+        for rule in labels.affinity_rules.values() {
+            registered.extend(rule.values_of("tag").map(str::to_owned));
+        }
         Self { registered, allowed }
     }
 

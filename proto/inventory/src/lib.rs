@@ -6,6 +6,7 @@
 //! replica holders keep a signed copy in case the node dies ([`InventoryPlacement`]). User decisions, such as
 //! tags and maintenance mode, are stored in the replica ([`Labels`]).
 
+pub mod affinity;
 mod collector;
 mod container_id;
 mod drain;

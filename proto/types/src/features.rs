@@ -23,11 +23,19 @@ pub enum Feature {
     Firewall,
     /// Numbers its guests, and takes part in the barrier of the Proxmox API.
     Vmids,
+    /// Obeys the affinity rules.
+    Affinity,
 }
 
 impl Feature {
-    const ALL: &[Self] =
-        &[Self::RecordKeys, Self::StoragePins, Self::Replicas, Self::Firewall, Self::Vmids];
+    const ALL: &[Self] = &[
+        Self::RecordKeys,
+        Self::StoragePins,
+        Self::Replicas,
+        Self::Firewall,
+        Self::Vmids,
+        Self::Affinity,
+    ];
 
     /// Returns the name, which is part of the wire format and of the API.
     pub const fn as_str(self) -> &'static str {
@@ -37,6 +45,7 @@ impl Feature {
             Self::Replicas => "rep",
             Self::Firewall => "fw",
             Self::Vmids => "id",
+            Self::Affinity => "aff",
         }
     }
 }

@@ -3,6 +3,7 @@
 use clap::Subcommand;
 use peerage_api::guests::Action;
 
+use super::affinity::{BalanceArgs, balance_guests};
 use super::attach::copy::{CopyArgs, copy_file};
 use super::attach::{ConsoleArgs, ExecArgs, attach_to_guest, exec_in_guest};
 use super::engine_actions::EngineActionCommand;
@@ -99,6 +100,10 @@ pub enum GuestCommand {
         override_usage = "peerage guest migrate [OPTIONS] <GUESTS>... [TARGET]"
     )]
     Migrate(MigrateArgs),
+    /// Propose the migrations that even out memory and CPU, and that mend broken affinity rules
+    ///
+    /// See `peerage guide affinity`.
+    Balance(BalanceArgs),
     /// List migrations, or decide one that is in doubt
     #[command(subcommand)]
     Migration(MigrationCommand),
@@ -147,6 +152,7 @@ pub(crate) async fn run_guest_command(
         GuestCommand::Passwd(args) => return set_password(args, client, console).await,
         GuestCommand::EngineAction(command) => return command.run(client, console).await,
         GuestCommand::Migrate(args) => return migrate_guest(args, client, console).await,
+        GuestCommand::Balance(args) => return balance_guests(args, client, console).await,
         GuestCommand::Migration(command) => {
             return run_migration_command(command, client, console).await;
         }

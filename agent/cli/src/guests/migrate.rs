@@ -36,6 +36,9 @@ pub struct MigrateArgs {
     /// The most to send in a second, such as 100M, or 0 for no limit [default: bwlimit in options]
     #[arg(long, value_name = "RATE", value_parser = parse_rate)]
     bwlimit: Option<u64>,
+    /// Ignore the affinity rules, as when you move guests that belong together
+    #[arg(long)]
+    ignore_affinity: bool,
     /// Only show the checks; without a target, for each node
     #[arg(long)]
     dry_run: bool,
@@ -102,6 +105,7 @@ impl MigrateArgs {
             storage: self.storage.clone(),
             bwlimit: self.bwlimit,
             dry_run: self.dry_run,
+            ignore_affinity: self.ignore_affinity,
         }
     }
 }
@@ -135,8 +139,8 @@ pub(super) async fn migrate_guest(
         && let Some(target) = &accepted.target
     {
         console.print_info(format_args!(
-            "{target} was chosen, because of the nodes that pass the checks it has a replica, or \
-             else the most free memory"
+            "{target} was chosen, because of the nodes that pass the checks it suits any affinity rules \
+             best, and has a replica or else the most free memory"
         ));
     }
 

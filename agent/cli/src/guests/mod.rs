@@ -5,6 +5,7 @@
 //! follows the job of a single guest with `accepted_job`, or those of several with `batch`.
 
 mod accepted_job;
+pub(crate) mod affinity;
 mod attach;
 mod batch;
 pub(crate) mod devices;

@@ -14,7 +14,10 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Cluster", &["create", "invite", "join", "setup", "status", "reconnect", "leave", "import"]),
     (
         "Nodes and guests",
-        &["node", "guest", "pool", "image", "archive", "device", "tree", "top", "links", "who-has"],
+        &[
+            "node", "guest", "pool", "affinity", "image", "archive", "device", "tree", "top",
+            "links", "who-has",
+        ],
     ),
     ("Settings", &["storage", "network", "firewall", "notification", "settings"]),
     (

@@ -38,8 +38,12 @@ pub trait Migrator: Send + Sync {
         &self,
         guest: &Guest,
         assigned: &BTreeMap<NodeId, u64>,
+        planned: &[(GuestKey, NodeId)],
         failed: &[NodeId],
     ) -> Result<NodeId, Departure>;
+
+    /// Returns, for each guest with its host, the affinity rule that its return would break.
+    async fn check_returns(&self, guests: &[(GuestKey, NodeId)]) -> Vec<Option<String>>;
 
     /// Migrates a guest of this node, until it has moved or `is_stopped` says so.
     async fn migrate(
@@ -124,6 +128,8 @@ pub(crate) struct Evacuation<'a> {
     pub(crate) membership: &'a Membership,
     /// The memory that each node has been given, so that the VMs are spread.
     pub(crate) assigned: BTreeMap<NodeId, u64>,
+    /// The target of each guest so far, for the affinity rules.
+    pub(crate) planned: Vec<(GuestKey, NodeId)>,
     /// The keys of the VMs that could move when the drain began. They are never stopped instead.
     pub(crate) promised: Vec<String>,
 }
@@ -158,6 +164,7 @@ impl Evacuation<'_> {
         self.promised = self.plan_departures(&mut steps.to_vec()).await;
         // Planning has counted each VM towards a target, and `send` will count it again.
         self.assigned.clear();
+        self.planned.clear();
     }
 
     /// Chooses a target for each movable VM, and updates its step. Returns the keys of the VMs
@@ -166,7 +173,7 @@ impl Evacuation<'_> {
         let mut keys = Vec::new();
         for step in steps {
             let Some(guest) = self.movable(step) else { continue };
-            match self.migrator.choose_target(&guest, &self.assigned, &[]).await {
+            match self.migrator.choose_target(&guest, &self.assigned, &self.planned, &[]).await {
                 Ok(target) => {
                     let node = self.assign(&guest, target);
                     step.outcome = StepOutcome::Planned;
@@ -200,7 +207,10 @@ impl Evacuation<'_> {
         let mut failed_targets = Vec::new();
         let mut last_error = None;
         while failed_targets.len() < ATTEMPTS_MAX && !is_stopped() {
-            let choice = self.migrator.choose_target(guest, &self.assigned, &failed_targets).await;
+            let choice = self
+                .migrator
+                .choose_target(guest, &self.assigned, &self.planned, &failed_targets)
+                .await;
             if is_stopped() {
                 break;
             }
@@ -248,6 +258,7 @@ impl Evacuation<'_> {
             None => 0,
         };
         *self.assigned.entry(target).or_default() += used_bytes.max(MEMORY_MIN);
+        self.planned.push((guest.full_key(), target));
         self.membership.roster().name_of(&target)
     }
 
@@ -268,6 +279,25 @@ impl Evacuation<'_> {
             }
         }
         absent
+    }
+
+    /// Returns the absent guests that may come back, and a step for each that a rule keeps away.
+    async fn returning_guests(&self) -> (Vec<(MovedGuest, NodeId)>, Vec<DrainStep>) {
+        let absent = self.absent_guests().await;
+        let keys = Vec::from_iter(absent.iter().map(|(guest, host)| (guest.moved.clone(), *host)));
+        let mut rules = self.migrator.check_returns(&keys).await.into_iter();
+        let mut returning = Vec::new();
+        let mut steps = Vec::new();
+        for (guest, host) in absent {
+            let Some(rule) = rules.next().flatten() else {
+                returning.push((guest, host));
+                continue;
+            };
+            let node = self.membership.roster().name_of(&host);
+            let message = format!("it stays on {node}, because of the affinity rule {rule}");
+            steps.push(drain_step(&guest.moved, &guest.name, StepOutcome::Left, message));
+        }
+        (returning, steps)
     }
 
     /// Returns which of `hosts` has a guest, or `None` if the guest is on this node or is gone.
@@ -300,8 +330,8 @@ impl Evacuation<'_> {
 
     /// Returns a step of the resume for each guest that is still away.
     async fn plan_returns(&self, migrates: bool) -> Vec<DrainStep> {
-        let mut steps = Vec::new();
-        for (guest, host) in self.absent_guests().await {
+        let (returning, mut steps) = self.returning_guests().await;
+        for (guest, host) in returning {
             let node = self.membership.roster().name_of(&host);
             let reports = self.guests.fetch_guests(&[host]).await;
             let is_current = reports.get(&host).is_some_and(|report| report.age.is_none());
@@ -331,11 +361,10 @@ impl Evacuation<'_> {
         job: &JobContext,
         on_failure: StepOutcome,
     ) -> Vec<DrainStep> {
-        let absent_guests = self.absent_guests().await;
+        let (absent_guests, mut steps) = self.returning_guests().await;
         let by = drain.requester();
         let total = absent_guests.len() as u64;
 
-        let mut steps = Vec::new();
         for (number, (guest, host)) in (1..).zip(absent_guests) {
             job.set_progress(number - 1, total);
             job.report(&format!("bringing back guest {number} of {total}"));

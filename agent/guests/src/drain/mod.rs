@@ -95,6 +95,7 @@ impl Drains {
             membership,
             assigned: Default::default(),
             promised: Vec::new(),
+            planned: Vec::new(),
         })
     }
 

@@ -33,6 +33,7 @@ pub(crate) async fn migrate(mut call: Call) -> Result<Data> {
         storage,
         bwlimit,
         dry_run: false,
+        ignore_affinity: false,
     };
     let task = call.run(request).await?.task.unwrap_or_default();
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use peerage_api::{ApiError, ErrorCode};
 use peerage_guest::vm::failover::{ClusterView, FailoverHost, StorageReport};
-use peerage_guest::vm::{VmContext, VmStorage};
+use peerage_guest::vm::{VmContext, VmId, VmStorage};
 use peerage_helper::FILE;
 use peerage_helper::vms::{FAILOVER_MARKER, state_dir};
 use peerage_inventory::failover::{FailoverRecords, node_edit};
@@ -14,6 +14,7 @@ use peerage_node::membership::Membership;
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 
+use super::affinity::plan_takeovers;
 use super::jobs::FailoverJobs;
 use super::notices::FailoverNotices;
 use super::supervisors::Supervisor;
@@ -37,6 +38,8 @@ struct Coordinator<'a> {
     supervisors: BTreeMap<String, Supervisor>,
     next_settings_at: Instant,
     jobs: FailoverJobs,
+    /// The order of the nodes for each VM of a failed host that has affinity rules.
+    orders: BTreeMap<VmId, Vec<String>>,
     notices: FailoverNotices,
 }
 
@@ -80,6 +83,7 @@ impl<'a> Coordinator<'a> {
             supervisors: BTreeMap::new(),
             next_settings_at: Instant::now(),
             jobs: FailoverJobs::default(),
+            orders: BTreeMap::new(),
             notices: FailoverNotices::default(),
         }
     }
@@ -126,6 +130,10 @@ impl<'a> Coordinator<'a> {
         let awaits_storage = is_allowed && self.supervisors.is_empty();
         let is_needed = !reports.is_empty() || !have_all_reported || awaits_storage;
 
+        if let Some(membership) = self.membership {
+            self.orders =
+                plan_takeovers(self.vms, membership, &records, &self.jobs, &mut reports).await;
+        }
         self.jobs.advance(self.vms, &mut reports);
         self.notices.update(self.vms.0.node.notices(), &reports, records.disarmed.is_some());
         if have_all_reported {
@@ -196,6 +204,7 @@ impl<'a> Coordinator<'a> {
         let mut view = ClusterView {
             is_disarmed: records.disarmed.is_some(),
             is_in_maintenance: labels.maintenance(&me).is_some(),
+            orders: self.orders.clone(),
             ..ClusterView::default()
         };
         for (node, storages) in records.nodes.iter().filter(|(node, _)| **node != me) {

@@ -64,6 +64,15 @@ struct Attempt {
     reserved_memory: ByteSize,
 }
 
+/// How far this node is with the job of a VM.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Progress {
+    /// It runs, or has succeeded so recently that the report may not show it.
+    Begun,
+    Idle,
+    Failed,
+}
+
 impl Default for FailoverJobs {
     fn default() -> Self {
         let permits = Arc::new(Semaphore::new(CONCURRENCY));
@@ -103,6 +112,16 @@ impl FailoverJobs {
         self.queue.send_modify(|queue| queue.extend(to_start.map(|(_, vm)| queue_entry(vm))));
         for (storage, vm) in due {
             self.begin(vms, storage, vm);
+        }
+    }
+
+    pub(super) fn progress(&self, vm: &VmId) -> Progress {
+        match self.attempts.get(vm) {
+            Some(attempt) if attempt.result.is_none() && attempt.error.is_some() => {
+                Progress::Failed
+            }
+            Some(attempt) if !attempt.may_be_repeated() => Progress::Begun,
+            _ => Progress::Idle,
         }
     }
 

@@ -4,6 +4,7 @@
 //! cluster knows, and runs the takeovers and starts that they report as due (`jobs`). Without the
 //! agent, the leases stay held and the VMs keep running.
 
+mod affinity;
 mod coordinator;
 mod jobs;
 mod notices;

@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::outgoing::MigrationOrder;
 use crate::Vms;
+use crate::affinity::forbidden_node_error;
 
 /// How many nodes a search returns at most.
 const CANDIDATES_MAX: usize = 24;
@@ -46,7 +47,8 @@ struct PendingCandidate<F> {
 impl Vms {
     /// Checks a migration to each of the `permitted` members. The order's own target is ignored.
     ///
-    /// The members with a replica of the guest are checked first, and then those with the most free memory.
+    /// The members are checked in the order of the affinity rules. Among equal ones, those with a replica
+    /// of the guest come first, and then those with the most free memory.
     /// `assigned` has the bytes that each
     /// member is about to use for other guests, and that its gossiped figures do not include yet.
     pub async fn check_candidates(
@@ -67,16 +69,26 @@ impl Vms {
             membership.replica.read(move |replica| vm_index::replica_nodes_of(replica, &uuid));
         let replicas = replicas.await.unwrap_or_default();
 
+        let placement = self.placement_for(order).await;
         let mut nodes = Vec::new();
         for node in roster.others(membership.me).filter(permitted) {
-            let obstacle = known_obstacle(&node, &roster.name_of(&node), &alive, &labels);
+            let name = roster.name_of(&node);
+            let rule =
+                placement.as_ref().and_then(|(all, guest)| all.forbidding_rule(*guest, node));
+            let obstacle = match rule {
+                Some(rule) => {
+                    Some(CheckKind::Affinity.failed(forbidden_node_error(&rule, &name).message))
+                }
+                None => known_obstacle(&node, &name, &alive, &labels),
+            };
             nodes.push((node, obstacle));
         }
-        nodes.sort_by_key(|(node, obstacle)| {
+        nodes.sort_by_cached_key(|(node, obstacle)| {
             let assigned_bytes = assigned.get(node).copied().unwrap_or_default();
             let free =
                 metadata.get(node).and_then(|known| free_memory(&known.vitals, assigned_bytes));
-            (obstacle.is_some(), !replicas.contains(node), Reverse(free))
+            let rank = placement.as_ref().map(|(all, guest)| all.rank(*guest, *node));
+            (obstacle.is_some(), rank, !replicas.contains(node), Reverse(free))
         });
 
         let mut pending = Vec::new();

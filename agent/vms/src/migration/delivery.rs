@@ -103,6 +103,7 @@ impl Vms {
             storage: delivery.storage.clone(),
             bwlimit: settings.migration.bwlimit,
             device_nodes: Arc::new(device_node.into_iter().collect()),
+            affinity: super::AffinityMode::Ignore,
         };
 
         let mut measurements = Measurements::default();

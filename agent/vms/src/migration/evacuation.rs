@@ -16,6 +16,7 @@ use peerage_mesh::BulkRoute;
 use peerage_types::id::NodeId;
 use tokio::time::timeout;
 
+use super::affinity::AffinityMode;
 use super::candidates::Search;
 use super::protocol::{Control, Request, Returned, read};
 use crate::worker::failed;
@@ -45,12 +46,14 @@ impl Migrator for WeakVms {
         &self,
         guest: &Guest,
         assigned: &BTreeMap<NodeId, u64>,
+        planned: &[(GuestKey, NodeId)],
         failed: &[NodeId],
     ) -> Result<NodeId, Departure> {
         let vms = self.upgrade().map_err(|error| Departure::Failed(error.message))?;
         // The order's target is a placeholder, which the search replaces with each candidate.
         let order = vms.default_order(guest.clone(), vms.0.node.id()).await;
-        let order = order.map_err(|error| Departure::Failed(error.message))?;
+        let mut order = order.map_err(|error| Departure::Failed(error.message))?;
+        order.affinity = AffinityMode::Drain(planned.to_vec());
         let candidates = vms
             .check_candidates(&order, |node| !failed.contains(node), assigned, Search::First)
             .await;
@@ -66,6 +69,11 @@ impl Migrator for WeakVms {
         // After `Failed`, the drain leaves the guest running. After `Impossible`, it stops it.
         let may_pass_later = candidates.first().is_some_and(|best| best.checks.may_pass_later());
         if may_pass_later { Err(Departure::Failed(why)) } else { Err(Departure::Impossible(why)) }
+    }
+
+    async fn check_returns(&self, guests: &[(GuestKey, NodeId)]) -> Vec<Option<String>> {
+        let Ok(vms) = self.upgrade() else { return Vec::new() };
+        vms.plan_returns(guests).await
     }
 
     async fn migrate(

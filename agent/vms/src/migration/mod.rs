@@ -4,6 +4,7 @@
 //! data over a bulk connection (`session`), and later exchange the phases of a migration that was
 //! interrupted (`settlement`).
 
+mod affinity;
 mod backup_relay;
 mod candidates;
 mod delivery;
@@ -24,6 +25,7 @@ mod tracker;
 mod transfer_thread;
 mod watchdog;
 
+pub use self::affinity::AffinityMode;
 pub use self::candidates::Search;
 pub use self::delivery::Delivery;
 pub(super) use self::evacuation::WeakVms;

@@ -20,6 +20,7 @@ use peerage_monitor_proto::tasks::warning_line;
 use peerage_types::id::NodeId;
 use tokio::time::{Instant, timeout};
 
+use super::affinity::AffinityMode;
 use super::tracker::check_not_drained;
 use crate::Vms;
 use crate::job::guest_task;
@@ -46,6 +47,8 @@ pub struct MigrationOrder {
     pub bwlimit: Option<u64>,
     /// The nodes whose PCI and USB devices the user may give to the guest.
     pub device_nodes: Arc<BTreeSet<NodeId>>,
+    /// How it treats the affinity rules.
+    pub affinity: AffinityMode,
 }
 
 /// The statistics that the migration of a libvirt VM fills in while it runs.
@@ -88,13 +91,21 @@ impl Vms {
     }
 
     /// Returns the order for a migration that keeps the storages and follows the cluster's settings.
+    /// The caller is responsible for the affinity rules.
     pub(super) async fn default_order(
         &self,
         guest: Guest,
         target: NodeId,
     ) -> Result<MigrationOrder, ApiError> {
         let bwlimit = self.settings().await?.migration.bwlimit;
-        Ok(MigrationOrder { guest, target, storage: None, bwlimit, device_nodes: Arc::default() })
+        Ok(MigrationOrder {
+            guest,
+            target,
+            storage: None,
+            bwlimit,
+            device_nodes: Arc::default(),
+            affinity: AffinityMode::Ignore,
+        })
     }
 
     async fn run_migration(
@@ -179,6 +190,14 @@ impl Vms {
             return CheckKind::State.failed(why).into();
         }
 
+        let breach = self.check_order_affinity(order, &target_name).await;
+        if let (Some(job), Some(check)) = (job, &breach) {
+            if check.result == CheckResult::Failed {
+                return check.clone().into();
+            }
+            job.report(&warning_line(&check.message));
+        }
+
         let result = if order.target == membership.me {
             Err(same_node_check(order, &target_name))
         } else if guest.is_manageable()
@@ -197,6 +216,7 @@ impl Vms {
         };
 
         let mut checks = result.unwrap_or_else(MigrationChecks::from);
+        checks.checks.extend(breach);
         if membership.labels().maintenance(&order.target).is_some() {
             let message = format!("{name} is in maintenance", name = target_name);
             checks.checks.push(CheckKind::State.warning(message));

@@ -99,6 +99,7 @@ impl BulkJob {
                 storage: optional("storage").filter(|_| guest.is_manageable()),
                 bwlimit: None,
                 dry_run: false,
+                ignore_affinity: false,
             }),
             Self::Snapshot => JobRequest::Snapshot(AddSnapshot {
                 node,

@@ -102,6 +102,7 @@ async fn submit(
         storage: non_empty(&form.storage),
         bwlimit,
         dry_run,
+        ignore_affinity: false,
     };
     view.call(request).await
 }
@@ -316,6 +317,7 @@ fn render_check(view: &View, check: &MigrationCheck) -> Markup {
         CheckKind::LinkedClones => labels.linked_clones,
         CheckKind::Network => labels.network,
         CheckKind::Cd => labels.cd,
+        CheckKind::Affinity => view.messages().affinity.title,
         CheckKind::State => labels.state,
     };
     html! {

@@ -181,6 +181,7 @@ pub(super) struct MessageCatalog {
     pub(super) vm_changes: guests::vm_changes::VmChanges,
     pub(super) failover: guests::failover::Failover,
     pub(super) replication: guests::replication::Replication,
+    pub(super) affinity: guests::affinity::Affinity,
     pub(super) firewall: guests::firewall::Firewall,
     pub(super) vm_health: guests::vm_health::VmHealth,
 }
@@ -227,6 +228,7 @@ static ENGLISH: MessageCatalog = MessageCatalog {
     vm_changes: guests::vm_changes::ENGLISH,
     failover: guests::failover::ENGLISH,
     replication: guests::replication::ENGLISH,
+    affinity: guests::affinity::ENGLISH,
     firewall: guests::firewall::ENGLISH,
     vm_health: guests::vm_health::ENGLISH,
 };
@@ -273,6 +275,7 @@ static CHINESE: MessageCatalog = MessageCatalog {
     vm_changes: guests::vm_changes::CHINESE,
     failover: guests::failover::CHINESE,
     replication: guests::replication::CHINESE,
+    affinity: guests::affinity::CHINESE,
     firewall: guests::firewall::CHINESE,
     vm_health: guests::vm_health::CHINESE,
 };

@@ -15,6 +15,7 @@ pub(super) const OBJECTS: &[Label] = &[
     ("backup", "VM backup", "虛擬機備份"),
     ("backup-job", "Backup job", "備份工作"),
     ("replication-job", "Replication job", "複寫工作"),
+    ("affinity", "Affinity rule", "親和性規則"),
     ("failover", "Failover", "容錯移轉"),
     ("firewall", "Firewall", "防火牆"),
     ("proxmox-api", "Proxmox API", "Proxmox API 要求"),

@@ -375,7 +375,7 @@ impl Supervisor<'_> {
             migration = Some(MigrationView { phase, is_active, is_peer_owner });
         }
 
-        let preferred = &record.vm.preferred_nodes;
+        let preferred = self.cluster.orders.get(id).unwrap_or(&record.vm.preferred_nodes);
         let mut others = Vec::from_iter(&self.cluster.candidates);
         others.retain(|node| **node != record.owner.node_id);
         let mut may_take = !self.cluster.is_in_maintenance;

@@ -36,7 +36,7 @@ pub struct MigrateGuest {
     /// Its key.
     pub key: String,
     /// The name or ID of the node to move it to. The default is the one with the guest's replica, or else the most free memory
-    /// that passes the checks and is not in maintenance.
+    /// that passes the checks and is not in maintenance. The affinity rules come before both.
     #[serde(default)]
     pub target: Option<String>,
     /// The storage for its disks. By default each keeps the ID of its storage.
@@ -49,6 +49,17 @@ pub struct MigrateGuest {
     /// Whether to only make the checks. Without `target`, they are made for several nodes.
     #[serde(default)]
     pub dry_run: bool,
+    /// Whether to ignore the affinity rules, which needs `dc.modify`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ignore_affinity: bool,
+}
+
+impl MigrateGuest {
+    /// Returns a request without options.
+    pub fn new(node: String, engine: Engine, key: String, target: Option<String>) -> Self {
+        let (storage, bwlimit) = (None, None);
+        Self { node, engine, key, target, storage, bwlimit, dry_run: false, ignore_affinity: false }
+    }
 }
 
 impl Operation for MigrateGuest {

@@ -4,6 +4,7 @@
 //! of a VM.
 
 mod actions;
+pub mod affinity;
 pub mod archives;
 pub mod backups;
 pub mod consoles;

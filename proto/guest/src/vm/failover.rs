@@ -176,6 +176,9 @@ pub struct ClusterView {
     pub candidates: Vec<String>,
     /// The IDs of the nodes with failover that do not answer.
     pub unreachable: Vec<String>,
+    /// The IDs of the nodes in the order of their tries, for the VMs that have affinity rules.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub orders: BTreeMap<VmId, Vec<String>>,
 }
 
 /// Whether a host can hold leases.

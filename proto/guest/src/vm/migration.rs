@@ -146,6 +146,8 @@ pub enum CheckKind {
     Network,
     /// The CD image.
     Cd,
+    /// The affinity rules.
+    Affinity,
     /// The state of the VM and of the nodes.
     #[serde(other)]
     State,
@@ -166,6 +168,7 @@ impl CheckKind {
             Self::LinkedClones => "linked-clones",
             Self::Network => "network",
             Self::Cd => "cd",
+            Self::Affinity => "affinity",
             Self::State => "state",
         }
     }

@@ -83,6 +83,8 @@ pub enum NoticeTopic {
     Vmids,
     /// The Proxmox API is turned on, and this node cannot serve it.
     ProxmoxApi,
+    /// A guest of this node breaks an affinity rule.
+    Affinity,
 }
 
 impl NoticeTopic {
@@ -125,6 +127,7 @@ impl NoticeTopic {
         Self::Firewall,
         Self::Vmids,
         Self::ProxmoxApi,
+        Self::Affinity,
     ];
 
     /// Looks up a topic by its name.
@@ -187,6 +190,7 @@ impl NoticeTopic {
             Self::Firewall => "firewall",
             Self::Vmids => "vmids",
             Self::ProxmoxApi => "proxmox-api",
+            Self::Affinity => "affinity",
         }
     }
 
@@ -230,6 +234,7 @@ impl NoticeTopic {
             Self::Firewall => "the firewall of this node's guests is in force again",
             Self::Vmids => "no guest of this node has the VMID of another any more",
             Self::ProxmoxApi => "the problem with the port of the Proxmox API is resolved",
+            Self::Affinity => "no guest of this node breaks an affinity rule any more",
         }
     }
 

@@ -10,6 +10,7 @@ use peerage_api::{ApiResult, AtField as _};
 use peerage_backups::jobs::BackupJob;
 use peerage_backups::replication::ReplicationJob;
 use peerage_firewall::{Peer, Rule, Scope};
+use peerage_inventory::affinity::AffinityRule;
 use peerage_node::replica::Edits;
 use peerage_types::id::PoolId;
 
@@ -186,6 +187,13 @@ fn check_no_job(tx: &AccessTxContext<'_>, pool: &Pool) -> ApiResult<()> {
             let hint = format!(
                 "first change its filters with `peerage guest backup-job set {id}`, or remove it"
             );
+            return Err(refused_error(message).hint(hint));
+        }
+    }
+    for (name, rule) in AffinityRule::all(tx.replica) {
+        if rule.values_of("pool").any(|named| named.eq_ignore_ascii_case(&pool_id)) {
+            let message = format!("the affinity rule {name} names the pool {}", pool.name.shown);
+            let hint = format!("first change it with `peerage affinity set {name}`, or remove it");
             return Err(refused_error(message).hint(hint));
         }
     }

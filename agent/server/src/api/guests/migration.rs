@@ -10,14 +10,14 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::guests::migration::{
-    ListMigrations, MigrateGuest, MigrationCandidate, MigrationList, MigrationTask,
+    CheckKind, ListMigrations, MigrateGuest, MigrationCandidate, MigrationList, MigrationTask,
     ResolveMigration, ResolvedMigration, explain_no_target,
 };
 use peerage_api::guests::vms::vm_resource;
 use peerage_api::{ApiResult, Operation as _};
 use peerage_inventory::{Engine, GuestKey};
 use peerage_types::id::NodeId;
-use peerage_vms::{MigrationOrder, Search};
+use peerage_vms::{AffinityMode, MigrationOrder, Search};
 
 use crate::api::agent::run_to_completion;
 use crate::api::failure::{refused_error, require_membership};
@@ -51,6 +51,12 @@ impl Serve<MigrateGuest> for Agent {
         // Authorize the guest, the storage and the bandwidth.
         let visibility = self.visibility_filter(caller);
         visibility.authorize(AUDIT.on(request.resource()))?;
+        let affinity = if request.ignore_affinity {
+            visibility.authorize(Privilege::DataCenterModify.on(Resource::Root))?;
+            AffinityMode::Ignore
+        } else {
+            AffinityMode::Obey
+        };
         let MigrateGuest { engine, key, storage, bwlimit, dry_run, .. } = request;
         let guest = self.guests.local_guest(&GuestKey { engine, key: key.clone() }).await?;
         let settings = self.vms.settings().await?;
@@ -79,6 +85,7 @@ impl Serve<MigrateGuest> for Agent {
             storage,
             bwlimit,
             device_nodes: Arc::new(device_nodes),
+            affinity,
         };
         let candidates = match target {
             Some(target) => {
@@ -106,7 +113,13 @@ impl Serve<MigrateGuest> for Agent {
             Some(self.vms.start_migration(order, &self.caller_label(caller)).saved_id().await)
         } else {
             let message = format!("{name} cannot be migrated: {}", explain_no_target(&candidates));
-            return Err(refused_error(message).hint("--dry-run shows all checks"));
+            let mut checks = candidates.iter().flat_map(|candidate| &candidate.checks.checks);
+            let hint = if checks.any(|check| check.check == CheckKind::Affinity) {
+                "--dry-run shows all checks, and --ignore-affinity overrides the affinity rules"
+            } else {
+                "--dry-run shows all checks"
+            };
+            return Err(refused_error(message).hint(hint));
         };
         Ok(MigrationTask {
             node: self.node.name(),

@@ -147,7 +147,7 @@ fn reserved_tag_error(tag: &str) -> ApiError {
     let hint = if tag.starts_with(VMID_TAG_PREFIX) {
         "the backup jobs from Proxmox VE select their VMs by this tag"
     } else {
-        "a firewall rule names it, or `registered-tags` or `user-tag-access` in `options` reserves it"
+        "a firewall or affinity rule names it, or `registered-tags` or `user-tag-access` in `options` reserves it"
     };
     ApiError::new(ErrorCode::Forbidden, message).hint(hint)
 }

@@ -1,6 +1,7 @@
 //! Pages for the VMs and containers that peerage manages: Create, Hardware, Clone, Remove,
 //! Snapshots, Backups, Replication and Firewall.
 
+mod affinity;
 mod backups;
 mod cloud_init;
 mod cloud_init_edit;
@@ -101,6 +102,8 @@ pub(super) fn routes() -> Router<Agent> {
             Page::Firewall.path(),
             get(firewall::data_center::show_page).post(firewall::data_center::change),
         )
+        .route(Page::Affinity.path(), get(affinity::show_rules))
+        .route(affinity::PATH, get(affinity::show_form).post(affinity::change_rule))
         .route(Page::Replication.path(), get(replication::jobs::show_overview))
         .route(
             replication::jobs::PATH,

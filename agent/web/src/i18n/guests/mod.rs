@@ -1,5 +1,6 @@
 //! Messages for guests, power actions, tags and node maintenance.
 
+pub(crate) mod affinity;
 pub(crate) mod console;
 pub(crate) mod containers;
 pub(crate) mod failover;

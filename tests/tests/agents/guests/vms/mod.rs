@@ -1,5 +1,6 @@
 //! The agents' side of managed VMs, with mock workers. `system::hosts::vms` has the real ones.
 
+mod affinity;
 mod backups;
 mod command_line;
 mod dead_host;

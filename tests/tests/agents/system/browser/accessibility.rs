@@ -21,6 +21,8 @@ const PAGES: &[(&str, &str)] = &[
     ("backup-schedule", "/backup-schedule"),
     ("replication", "/replication"),
     ("replication-job", "/replication/job"),
+    ("affinity", "/affinity"),
+    ("affinity-rule", "/affinity/rule"),
     ("node-logs", "/nodes/pve-2/logs"),
     ("node-disks", "/nodes/pve-2/disks"),
     ("node-devices", "/nodes/pve-2/devices"),

@@ -3,6 +3,7 @@
 //! Any node passes a request on to the VM's node. That node authorizes it, fills in the defaults,
 //! has a worker check it in a dry run, and only then starts its job.
 
+mod affinity;
 pub(super) mod backups;
 mod change;
 mod cloud_init;

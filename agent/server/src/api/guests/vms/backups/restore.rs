@@ -77,6 +77,13 @@ impl Serve<RestoreVm> for Agent {
         } else {
             // Only a new VM needs an unused name.
             self.check_vm_name(caller, &plan.name).await?;
+            let mut traits = self.vms.traits_of(&plan.id, &plan.name, &backup.origin.node_id);
+            if let Some(restoration) =
+                planner.restoration.as_ref().filter(|_| plan.id == backup.id.uuid)
+            {
+                traits.tags.extend(restoration.saved.tags.iter().cloned());
+            }
+            planner.check_affinity(traits, self.node.id()).await?;
             if plan.onboot && plan.id == backup.id.uuid {
                 let pool = Some(authorized_pool.as_str());
                 let vm = NewVm { kind: plan.id.kind(), node: &self.id(), pool, starts: true };

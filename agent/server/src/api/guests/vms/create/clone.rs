@@ -4,6 +4,7 @@ use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
 use peerage_api::guests::vms::{CloneOptions, CloneVm, ImageRef, VmDetails, VmTask};
 use peerage_guest::vm::VmRequest;
+use peerage_vms::affinity::GuestTraits;
 
 use crate::api::guests::vms::new_vm_pool::{NewVm, any_guest};
 use crate::api::guests::vms::planner::{Planner, network_path, storage_path};
@@ -53,6 +54,8 @@ impl Serve<CloneVm> for Agent {
         paths.extend(options.storage.as_deref().map(storage_path));
         let mut planner = Planner::for_vm(self, caller, &source, paths).await?;
         planner.join_pool(pool);
+        let traits = GuestTraits { name: name.to_string(), tags: tags.clone(), ..GuestTraits::default() };
+        planner.check_affinity(traits, target.unwrap_or(self.node.id())).await?;
         planner.tags = tags;
 
         let follow_up = match target {

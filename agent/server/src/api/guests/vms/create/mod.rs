@@ -13,6 +13,7 @@ use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::ApiResult;
 use peerage_api::guests::vms::{CreateVm, DiskOptions, ImageRef, VmOptions, VmTask};
 use peerage_guest::vm::{OsType, VmRequest, catalog};
+use peerage_vms::affinity::GuestTraits;
 
 use super::AUDIT;
 use super::new_vm_pool::{NewVm, any_guest};
@@ -69,6 +70,8 @@ impl Agent {
         let mut planner = Planner::new(self, caller, &used_paths(&options)).await?;
         planner.set_kind(kind);
         planner.join_pool(pool);
+        let traits = GuestTraits { name: name.to_string(), tags: tags.clone(), ..GuestTraits::default() };
+        planner.check_affinity(traits, self.node.id()).await?;
         planner.tags = tags;
         resolve_devices(&mut planner, &mut options).await?;
         name_default_user(&mut options);

@@ -1,10 +1,12 @@
-//! Chooses the node of a new VM: the one with the most free memory on which its dry run passes.
+//! Chooses the node of a new VM: of those on which its dry run passes, the one that suits the affinity
+//! rules best, and then the one with the most free memory.
 //!
 //! This runs on the node that gets a `CreateVm` without a node. It sorts the members by the free
 //! memory that they gossip, and asks them in batches: first for their current memory and networks
 //! (their *offer*), then for a dry run. The first batch is usually the only one.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -13,6 +15,8 @@ use peerage_access_proto::Caller;
 use peerage_api::cluster::members::{Member, MemberState};
 use peerage_api::guests::vms::{CloudInitOptions, CreateVm, GetVmHost, VmHost};
 use peerage_api::{ApiError, ApiResult, ErrorCause, ErrorCode};
+use peerage_inventory::affinity::Rank;
+use peerage_vms::affinity::{GuestTraits, forbidden_node_error};
 use peerage_vms::sentences::describe_placement;
 use tokio::time::timeout;
 
@@ -39,6 +43,7 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(25);
 /// The node that was chosen for a new VM.
 pub(super) struct NodeChoice {
     pub(super) node_id: String,
+    node: String,
     /// Explains the choice to the user.
     pub(super) note: String,
 }
@@ -61,9 +66,16 @@ impl Agent {
         let search = async {
             // This limits how many requests at once may query many nodes.
             let _permit = self.fan_out_permits.acquire().await;
-            for batch in candidates.chunks(BATCH_NODES_MAX) {
+            for batch in
+                candidates.chunk_by(|a, b| a.0 == b.0).flat_map(|all| all.chunks(BATCH_NODES_MAX))
+            {
                 let choice = self.choose_among(caller, batch, &probe, &mut rejections).await;
-                if let Some(choice) = choice {
+                if let Some(mut choice) = choice {
+                    if candidates.iter().any(|(rank, _)| *rank > batch[0].0) {
+                        let node = &choice.node;
+                        choice.note =
+                            format!("{node} was chosen, because it suits the affinity rules best");
+                    }
                     return Ok(choice);
                 }
                 if let Some(error) = rejections.missing_image() {
@@ -78,15 +90,15 @@ impl Agent {
         })
     }
 
-    /// Returns the nodes that are worth asking, with the most free memory first. A node on which
+    /// Returns the nodes that are worth asking, with the best first. A node on which
     /// the caller may not create a VM is skipped silently. Any other unsuitable node is added to
     /// `rejections`.
     async fn candidate_nodes(
         &self,
         caller: &Caller,
-        CreateVm { options, pool, .. }: &CreateVm,
+        CreateVm { name, options, pool, tags, .. }: &CreateVm,
         rejections: &mut Rejections,
-    ) -> ApiResult<Vec<Member>> {
+    ) -> ApiResult<Vec<(Rank, Member)>> {
         let settings = self.vms.settings().await?;
         let visibility = self.visibility_filter(caller);
         let roster = &visibility.policy.roster;
@@ -99,6 +111,8 @@ impl Agent {
         let starts = options.start || options.onboot;
         let mut candidates = Vec::new();
         let mut permission_error = None;
+        let mut map = self.vms.map_guests().await;
+        let mut numbers = BTreeMap::new();
         for member in list_members(&self.node) {
             if member.state.is_gone() {
                 continue;
@@ -107,8 +121,20 @@ impl Agent {
             let Ok(node_id) = member.id.parse() else { continue };
             let new_vm =
                 NewVm { kind: options.kind(), node: &member.id, pool: pool.as_deref(), starts };
-            if let Err(error) = visibility.place_new_vm(new_vm, None) {
-                permission_error = Some(error);
+            let pool = match visibility.place_new_vm(new_vm, None) {
+                Ok(pool) => pool,
+                Err(error) => {
+                    permission_error = Some(error);
+                    continue;
+                }
+            };
+
+            // The VM's default pool, and with it its rules, can depend on the node.
+            let traits = GuestTraits { key: String::new(), name: name.to_string(), tags: tags.clone(), pool };
+            let guest = *numbers.entry(pool).or_insert_with(|| map.locate(&traits));
+            if let Some(rule) = map.placement.forbidding_rule(guest, node_id) {
+                let error = forbidden_node_error(&rule, &member.name);
+                rejections.not_asked.push((member.name, error));
                 continue;
             }
 
@@ -117,13 +143,13 @@ impl Agent {
                 .copied()
                 .find(|id| !settings.is_storage_enabled(id, roster, &node_id));
             let Some(reason) = reason_not_to_ask(&member, missing_storage) else {
-                candidates.push(member);
+                candidates.push((map.placement.rank(guest, node_id), member));
                 continue;
             };
             let error = refused_error(reason).caused_by(ErrorCause::UnavailableOnNode);
             rejections.not_asked.push((member.name, error));
         }
-        candidates.sort_by_key(|member| Reverse(free_memory_bytes(member)));
+        candidates.sort_by_key(|(rank, member)| (*rank, Reverse(free_memory_bytes(member))));
 
         // A missing privilege is the error only if it rules out every node.
         match permission_error {
@@ -136,7 +162,7 @@ impl Agent {
     async fn choose_among(
         &self,
         caller: &Caller,
-        batch: &[Member],
+        batch: &[(Rank, Member)],
         probe: &CreateVm,
         rejections: &mut Rejections,
     ) -> Option<NodeChoice> {
@@ -166,7 +192,7 @@ impl Agent {
             }
             let free = offer.free_memory;
             let note = describe_placement(probe.options.kind(), node, free);
-            return Some(NodeChoice { node_id: member.id.clone(), note });
+            return Some(NodeChoice { node_id: member.id.clone(), node: node.clone(), note });
         }
         None
     }
@@ -175,17 +201,17 @@ impl Agent {
     async fn fetch_offers<'m>(
         &self,
         caller: &Caller,
-        batch: &'m [Member],
+        batch: &'m [(Rank, Member)],
         probe: &CreateVm,
         rejections: &mut Rejections,
     ) -> Vec<(&'m Member, VmHost)> {
         let mut offers = Vec::new();
-        for member in batch {
+        for (_, member) in batch {
             let request = GetVmHost::new(member.id.clone(), probe.options.kind());
             offers.push(with_timeout(member, self.serve(caller, request)));
         }
         let mut hosts = Vec::new();
-        for (offer, member) in join_all(offers).await.into_iter().zip(batch) {
+        for (offer, (_, member)) in join_all(offers).await.into_iter().zip(batch) {
             match offer {
                 Ok(offer) => hosts.push((member, offer)),
                 Err(error) => rejections.unavailable.push((member.name.clone(), error)),

@@ -97,6 +97,9 @@ impl Agent {
         };
         let plan = planner.plan(&order).await?;
         check_devices(&planner, &plan).await?;
+        let host = candidate.owner.unwrap_or(self.node.id()).to_string();
+        let traits = self.vms.traits_of(&request.uuid, &plan.name, &host);
+        planner.check_affinity(traits, self.node.id()).await?;
         if request.options.start || plan.onboot {
             let power = Privilege::GuestPower;
             visibility.authorize(power.on(vm_resource(&request.node, &request.uuid)))?;

@@ -16,7 +16,8 @@ use peerage_api::guests::vms::{
 use peerage_api::{ApiError, ApiResult, ErrorCause, ErrorCode};
 use peerage_guest::vm::{StorageUse, VmContext, VmRequest};
 use peerage_inventory::Kind;
-use peerage_types::id::PoolId;
+use peerage_types::id::{NodeId, PoolId};
+use peerage_vms::affinity::GuestTraits;
 use peerage_vms::sentences::describe_pool;
 use peerage_vms::{FollowUp, JobExtras, Restoration, VmSettings, VmidReservation, vm_error};
 use tokio::sync::OnceCell;
@@ -159,6 +160,17 @@ impl<'a> Planner<'a> {
             let name = self.visibility.policy.access.pools().name_of(&id);
             self.notes.push(describe_pool(self.kind, &name));
         }
+    }
+
+    /// Refuses a `node` that an affinity rule forbids for the guest, and warns if it breaks another.
+    pub(super) async fn check_affinity(
+        &mut self,
+        traits: GuestTraits,
+        node: NodeId,
+    ) -> ApiResult<()> {
+        let traits = GuestTraits { pool: self.pool.or(traits.pool), ..traits };
+        self.warnings.extend(self.agent.vms.check_affinity(&traits, node).await?);
+        Ok(())
     }
 
     /// Chooses the UUID of the new guest, and gives that the VMID. It comes after all other checks.

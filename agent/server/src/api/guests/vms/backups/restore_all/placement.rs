@@ -1,5 +1,5 @@
 //! Chooses the node of each restored guest: the one with its old node's name, or else the one with
-//! the most free memory. A dry run must pass there.
+//! the most free memory. The affinity rules come before both, and a dry run must pass there.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -11,6 +11,7 @@ use peerage_api::guests::backups::restore_all::{PlannedRestore, RestoreStep};
 use peerage_api::guests::backups::{ListVmBackups, RestoreVm, VmBackup};
 use peerage_api::guests::vms::GetVmHost;
 use peerage_cluster::roster::is_same_name;
+use peerage_vms::affinity::GuestMap;
 
 use super::restore_request;
 use crate::api::{Agent, Serve};
@@ -30,10 +31,12 @@ pub(super) struct Placer<'a> {
     caller: &'a Caller,
     /// The bytes of memory that the plan leaves on each available node, by name.
     free_memory: BTreeMap<String, i128>,
+    /// The guests of the cluster, and those that the plan has placed.
+    map: GuestMap,
 }
 
 impl<'a> Placer<'a> {
-    pub(super) fn new(agent: &'a Agent, caller: &'a Caller, members: &[Member]) -> Self {
+    pub(super) async fn new(agent: &'a Agent, caller: &'a Caller, members: &[Member]) -> Self {
         let mut free_memory = BTreeMap::new();
         for member in members {
             if member.state == MemberState::Alive && member.maintenance.is_none() {
@@ -42,7 +45,7 @@ impl<'a> Placer<'a> {
                 free_memory.insert(member.name.clone(), free.into());
             }
         }
-        Self { agent, caller, free_memory }
+        Self { agent, caller, free_memory, map: agent.vms.map_guests().await }
     }
 
     pub(super) fn has_node(&self, name: &str) -> bool {
@@ -58,6 +61,11 @@ impl<'a> Placer<'a> {
     ) {
         let mut nodes = Vec::from_iter(self.free_memory.keys().cloned());
         nodes.sort_by_key(|node| (!is_same_name(node, home), Reverse(self.free_memory[node])));
+        let traits = self.agent.vms.traits_of(&guest.uuid, &guest.name, &backup.origin.node_id);
+        let number = self.map.locate(&traits);
+        nodes.sort_by_cached_key(|node| {
+            self.agent.resolve_node_id(node).ok().map(|id| self.map.placement.rank(number, id))
+        });
         nodes.truncate(NODES_TRIED_MAX);
 
         let mut first_error = None;
@@ -71,6 +79,7 @@ impl<'a> Placer<'a> {
                     }
                 };
                 *self.free_memory.entry(node.clone()).or_default() -= i128::from(memory);
+                self.map.placement.place(number, self.agent.resolve_node_id(node).ok());
                 guest.node = Some(node.clone());
                 if !is_same_name(node, home) {
                     guest.notes.push(format!("it was on {home}"));

@@ -67,7 +67,7 @@ impl Agent {
         }
 
         // The guests that return to their node take their memory first.
-        let mut placer = Placer::new(self, caller, &census.members);
+        let mut placer = Placer::new(self, caller, &census.members).await;
         to_place.sort_by_key(|(_, _, home)| !placer.has_node(home));
         for (mut guest, backup, home) in to_place {
             placer.place(&mut guest, backup, &home).await;

@@ -91,6 +91,36 @@ fn one_survivor_of_three_starts_the_vms_in_their_order() {
 }
 
 #[test]
+fn vms_of_a_dead_host_are_kept_apart_and_only_a_required_rule_leaves_one_off() {
+    let Some((mut site, _watchdogs)) = failover_site(3) else { return };
+    for name in ["a", "b", "c"] {
+        start_protected(&site, name, "san", "--preferred-nodes pve-2");
+    }
+    run(&site[0], "peerage guest set c --startup 9; peerage guest set a --startup 1");
+    run(&site[0], "peerage guest set b --startup 2; peerage guest tag a b c --add db");
+    run(&site[0], "peerage affinity add db --apart tag:db --required");
+    for survivor in &site[1..] {
+        wait_for(survivor, "peerage affinity show db", "broken");
+    }
+
+    site[0].power_cut();
+    assert_eq!(wait_until_running(&site[1..], "a"), 0);
+    wait_for(&site[1], "peerage failover status", "the affinity rule db keeps the guest off");
+    let has_vm = || try_run(&site[2], "sleep 0.5; virsh list --name").1;
+    until("pve-3 runs a VM", AFTER_EXPIRY, has_vm, |names| !names.is_empty());
+    // Every node has had its try when the notice about the third VM appears.
+    let status = || try_run(&site[2], "sleep 1; peerage status").1;
+    until("a VM is left", AFTER_EXPIRY, status, |text| text.contains("no node has taken over"));
+    for survivor in &site[1..] {
+        assert_eq!(run(survivor, "virsh list --all --name").lines().count(), 1);
+    }
+
+    run(&site[1], "peerage affinity set db --required false");
+    wait_until_running(&site[1..], "b");
+    wait_until_running(&site[1..], "c");
+}
+
+#[test]
 fn hung_host_is_reset_before_the_preferred_node_starts_its_vm() {
     let Some((mut site, watchdogs)) = failover_site(3) else { return };
     start_protected(&site, "a", "san", "--preferred-nodes pve-3");
