@@ -56,6 +56,27 @@ fn gpu_that_fills_the_pci_window_of_uefi_gets_the_address_width_of_the_host() {
     }
 }
 
+/// 0.4 did not read the BARs, so its definition is that of a card without any.
+#[test]
+fn vm_with_a_large_gpu_keeps_its_earlier_definition_until_it_is_changed() {
+    let mut site = DeviceHost::new();
+    site.name("gpu", "01:00").unwrap();
+    let id = site.host.create("web", "windows", &["dir"]);
+    site.change(&id, json!({"add_devices": [{"name": "gpu"}]})).unwrap();
+    let show = || format!("{:?}", site.host.request(&json!({"show": id})).unwrap());
+    let shown = show();
+
+    site.sysfs.write("sys/bus/pci/devices/0000:01:00.0/resource", "0x1000000000 0x1fffffffff 0x0");
+    site.may_start("web").unwrap();
+    assert_eq!(show(), shown);
+    assert!(!site.definition(&id).contains("<maxphysaddr"));
+
+    site.change(&id, json!({})).unwrap();
+    assert!(site.definition(&id).contains("<maxphysaddr"));
+    site.may_start("web").unwrap();
+    assert_eq!(show(), shown);
+}
+
 /// XCP-ng 412: a new card changed the addresses of the others.
 #[test]
 fn start_is_refused_once_another_card_has_the_address() {
