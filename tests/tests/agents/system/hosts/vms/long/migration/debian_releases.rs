@@ -35,6 +35,13 @@ fn vm_with_several_cores_moves_in_both_directions() {
         run(host, &format!("peerage guest kill {}/{name}", route[3]));
     }
 
+    // QEMU 10.0 no longer emulates this instruction.
+    let mut serial = start_counter(host, "pve-1/d", "san", "--cores 2 --cpu-flags +pcommit");
+    refuses(host, "peerage guest migrate pve-1/d pve-2", "lacks the CPU features pcommit");
+    wait_until_settled(&site);
+    assert_eq!(copies(&site, "d"), ["pve-1 running"]);
+    wait_for_counter(&mut serial, 1);
+
     // QEMU 7.2 cannot emulate a later machine type.
     let mut serial = start_counter(host, "pve-2/c", "san", "--cores 2");
     refuses(host, "peerage guest migrate pve-2/c pve-1", "pc-q35-10.");
