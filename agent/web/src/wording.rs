@@ -153,31 +153,55 @@ impl View {
         self.known_guests().find(|guest| guest.key == id).map(|guest| guest.name.as_str())
     }
 
-    /// On a page about a container, replaces "VM" in `text`, which translates `english`. Messages say
-    /// "the VM" for both kinds. One that means another VM, or VMs in general, stays as it is.
+    /// On a page about a container, replaces "VM" in `text`, which translates `english`.
     pub(super) fn with_guest_kind(&self, text: String, english: &str) -> String {
         let kind = self.guest_context.get().map_or(self.kind_to_create(), |context| context.kind);
-        if kind != Kind::Container || english.contains("container") || english.starts_with("VM") {
+        if kind != Kind::Container || !means_own_guest(english, |word| self.is_vm(word)) {
             return text;
-        }
-        for (at, _) in english.match_indices(" VM") {
-            let (before, after) = (&english[..at], &english[at + " VM".len()..]);
-            let is_definite =
-                matches!(before.rsplit(' ').next(), Some("the" | "The" | "this" | "This"));
-            if !is_definite || after.starts_with(char::is_alphabetic) {
-                return text;
-            }
-            let next = after.split([' ', ',', ':', ';', '.']).nth(1).unwrap_or_default();
-            let mut vms = self.known_guests().filter(|guest| guest.kind == Kind::Vm);
-            if vms.any(|vm| vm.name == next || vm.key == next) {
-                return text;
-            }
         }
         text.replace(" VM", " container").replace("虛擬機", "容器")
     }
+
+    fn is_vm(&self, name: &str) -> bool {
+        let mut vms = self.known_guests().filter(|guest| guest.kind == Kind::Vm);
+        vms.any(|vm| vm.name == name || vm.key == name)
+    }
+}
+
+/// Returns whether each "VM" in a message is the guest at hand. Messages say "the VM" for both kinds.
+fn means_own_guest(english: &str, is_vm: impl Fn(&str) -> bool) -> bool {
+    if english.contains("container") || english.starts_with("VM") {
+        return false;
+    }
+    english.match_indices(" VM").all(|(at, word)| {
+        let (before, after) = (&english[..at], &english[at + word.len()..]);
+        let next = after.split([' ', ',', ':', ';', '.']).nth(1).unwrap_or_default();
+        matches!(before.rsplit(' ').next(), Some("the" | "The" | "this" | "This"))
+            && !after.starts_with(char::is_alphabetic)
+            && !is_vm(next)
+    })
 }
 
 /// Splits a text before the first character that does not match.
 fn split_while(text: &str, matches: impl Fn(char) -> bool) -> (&str, &str) {
     text.split_at(text.find(|c: char| !matches(c)).unwrap_or(text.len()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::means_own_guest;
+
+    #[test]
+    fn only_the_guest_at_hand_becomes_a_container() {
+        for (message, is_own) in [
+            ("The VM is being migrated.", true),
+            ("the VM's disk is on LVM, so stop this VM", true),
+            ("the name belongs to the VM web, which is being created", false),
+            ("the VM has the address of another VM", false),
+            ("the VMID is taken", false),
+            ("the VM cannot become a container", false),
+        ] {
+            assert_eq!(means_own_guest(message, |name| name == "web"), is_own, "{message}");
+        }
+    }
 }

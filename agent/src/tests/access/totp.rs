@@ -87,6 +87,30 @@ async fn totp_code_is_required_and_single_use_cluster_wide() {
     first.sign_in(FORM).await.expect("the password is enough again");
 }
 
+#[tokio::test]
+async fn reset_needs_the_privilege_on_that_user_and_ends_their_sessions() {
+    let agent = Agent::start_with_cluster().await;
+    let (_, recovery) = enable_totp(&agent).await;
+    let ada = agent.sign_in(&sign_in_form_with_code(&recovery[0])).await.unwrap();
+    let add = "user add bob --password-stdin";
+    agent.run_cli_with_input(add, &format!("{PASSWORD}\n"), Terminal::default()).await;
+    agent.run_cli_ok("grant add --to user:bob --role Auditor --path /").await;
+    let bob = agent.sign_in(&FORM.replace("ada", "bob")).await.unwrap();
+    let reset = async |who: &str| agent.post_form("/permissions/reset-totp", who, "id=ada").await;
+
+    // An auditor sees it, and a session alone does not remove its own second factor.
+    let page = agent.get_page("/users/ada", &bob).await.body;
+    assert!(page.contains("TOTP is enabled") && !page.contains("reset-totp"), "{page}");
+    assert_eq!([reset(&bob).await.status, reset(&ada).await.status], [403, 403]);
+    assert!(agent.run_cli_ok("user list").await.out.contains(" on "));
+
+    agent.run_cli_ok("role add Helpdesk access.keys").await;
+    agent.run_cli_ok("grant add --to user:bob --role Helpdesk --path /access/users/ada").await;
+    assert_eq!(reset(&bob).await.status, 303);
+    assert!(agent.get_page("/account", &ada).await.head.contains("location: /sign-in"));
+    agent.sign_in(FORM).await.expect("the password is enough");
+}
+
 /// Submits the same code to two nodes at once. They must not both accept it, so each has to check
 /// with the other that the code is unused.
 #[tokio::test]

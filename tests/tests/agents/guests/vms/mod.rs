@@ -8,6 +8,7 @@ mod first_day;
 mod hardware;
 mod health;
 mod jobs;
+mod language;
 mod mock;
 mod names;
 mod node_changes;

@@ -44,6 +44,7 @@ const PAGES: &[(&str, &str)] = &[
     ("checks", "/checks"),
     ("reachability", "/reachability"),
     ("events", "/events"),
+    ("doctor", "/doctor"),
     ("find", "/find?q=nas"),
     ("join-information", "/join-information"),
     ("account", "/account"),

@@ -2,6 +2,7 @@
 
 mod accessibility;
 mod input;
+mod language;
 mod setup;
 
 use std::time::{Duration, Instant};

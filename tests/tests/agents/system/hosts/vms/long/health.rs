@@ -105,7 +105,7 @@ fn halt_crash_and_missing_disk_are_reported_until_they_end() {
         browser.inspect_page("vm-health");
         browser.click_text("pve-1/web");
         browser.click_text("Leave it off");
-        browser.wait_for_text_within(LATER, "main", "No VM has a known problem");
+        browser.wait_for_text_within(LATER, "main", "No guest has a known problem");
     });
 
     let disk = disk_path(host, "web", 0);
