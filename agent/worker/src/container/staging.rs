@@ -76,6 +76,7 @@ impl Containers<'_> {
 
     /// Makes the staging instance durable, and commits that it takes the container's place.
     pub(crate) fn commit_staging(&self, record: &mut Record, root: Root) -> Result<()> {
+        root.check_architecture()?;
         self.fit_ids(&mut record.spec, &root)?;
         if record.spec.root.location.image_dir().is_some() {
             let used_bytes = root.used_bytes(&self.worker.channel, Duration::MAX)?;

@@ -163,6 +163,7 @@ fn transfer(
     } else {
         receive_tree(channel, link, streams, &spec.name, &root)?;
     }
+    root.check_architecture()?;
     root.sync()?;
     match link.receive()? {
         Message::Complete { .. } => Ok(()),

@@ -88,6 +88,26 @@ impl TestHost {
     }
 }
 
+/// The header is that of elf(5). A clone passes the same check as a creation and a restore.
+#[test]
+fn files_of_the_other_architecture_are_refused() {
+    let host = container_host();
+    let id = host.create_container("web");
+    let [own, other] = if cfg!(target_arch = "aarch64") { [183, 62] } else { [62, 183] };
+    let clone = json!({"clone": [id, "copy", {}]});
+    for (machine, is_refused) in [(other, true), (own, false)] {
+        let header = [&b"\x7fELF"[..], &[0; 14], &[machine, 0]].concat();
+        fs::write(host.container_file("web", "sbin/init"), header).unwrap();
+        match host.request(&clone) {
+            Err(error) => {
+                assert!(is_refused && error.message.contains("programs are for"), "{error}")
+            }
+            Ok(_) => assert!(!is_refused),
+        }
+        assert_eq!(host.container("copy").is_none(), is_refused);
+    }
+}
+
 #[test]
 fn creation_is_atomic() {
     let host = container_host();

@@ -13,6 +13,16 @@ impl Architecture {
     /// That of this host.
     pub const HOST: Self = if cfg!(target_arch = "aarch64") { Self::Arm64 } else { Self::Amd64 };
 
+    /// Returns the architecture of a program from the start of its file (`e_machine` in elf(5)), if it is one
+    /// of these. A 32-bit program counts as that of the hosts which can run it.
+    pub fn of_program(header: &[u8]) -> Option<Self> {
+        match header.strip_prefix(b"\x7fELF")?.get(14..16)? {
+            [3 | 62, 0] => Some(Self::Amd64),
+            [40 | 183, 0] => Some(Self::Arm64),
+            _ => None,
+        }
+    }
+
     /// Returns Debian's name, which Proxmox VE and the server of images use.
     pub fn debian_name(self) -> &'static str {
         match self {

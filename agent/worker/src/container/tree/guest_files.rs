@@ -7,6 +7,7 @@ use std::io::{Read as _, Write as _};
 use std::os::fd::{AsFd as _, OwnedFd};
 
 use peerage_base::atomic_file::rename_durably_at;
+use peerage_guest::vm::architecture::Architecture;
 use peerage_helper::files::nofollow::{list_names, unlink_if_exists};
 use peerage_vm::container::setup::GuestFiles;
 use peerage_vm::{Result, fail};
@@ -41,6 +42,22 @@ impl Root {
             }
         }
         Err(Errno::AGAIN).at(shown(path.as_bytes()))
+    }
+
+    /// Refuses files whose init is for the other architecture, as from another node of a mixed cluster.
+    pub(crate) fn check_architecture(&self) -> Result<()> {
+        // An init that cannot be read says nothing about the architecture.
+        let init = self.read("/sbin/init").ok().flatten().unwrap_or_default();
+        match Architecture::of_program(&init) {
+            Some(found) if found != Architecture::HOST => fail!(
+                Refused,
+                "the container's programs are for {found}, and this node is {host}: choose another \
+                 node or another image",
+                found = found.debian_name(),
+                host = Architecture::HOST.debian_name()
+            ),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the host's IDs for the container's root.
