@@ -21,9 +21,9 @@ enum PlanKind {
     Resume,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
+#[derive(Deserialize)]
 pub(super) struct MaintenanceForm {
+    #[serde(default)]
     reason: String,
     guests: Treatment,
 }
@@ -95,13 +95,12 @@ fn render_plan_page(
         PlanKind::Resume => ((labels.end_named)(&member.name), labels.end_means),
     };
 
-    let (treatment, plan) = choice.preferred();
     let reason_input = html! { input #reason name="reason" maxlength="200"; };
     let content = html! {
         header.head { h1 { (title) } }
         div.stack {
             @if let Err(error) = &choice.power { (view.render_error(error)) }
-            @if let Some(plan) = plan {
+            @if let Some(plan) = choice.fullest_plan() {
                 @for engine in &plan.unseen {
                     (render_warning(html! { p { (view.render_message(engine)) } }))
                 }
@@ -110,7 +109,7 @@ fn render_plan_page(
             form.panel #plan method="post" action=(view.current_url) {
                 div.body {
                     p { (explanation) }
-                    (choice.render(&view, treatment, labels.mark_only_help))
+                    (choice.render(&view, choice.preferred(), labels.mark_only_help))
                     @if kind == PlanKind::Drain { (render_field("reason", labels.reason, "", &reason_input)) }
                 }
                 div.foot {

@@ -11,14 +11,13 @@ use serde::Deserialize;
 use crate::view::View;
 
 /// The value of the form's field `guests`.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Treatment {
     /// Migrates the guests that can move, and treats the others as `Power` does.
     Migrate,
     /// Shuts the guests down, or starts them.
     Power,
-    #[default]
     Leave,
 }
 
@@ -61,32 +60,37 @@ impl MaintenanceChoice {
         self.migration.is_some()
     }
 
-    /// Returns the option that disturbs the guests least and still clears the node, and its plan.
-    pub(crate) fn preferred(&self) -> (Treatment, Option<&DrainReport>) {
-        match (&self.migration, &self.power) {
-            (Some(Ok(plan)), _) => (Treatment::Migrate, Some(plan)),
-            (_, Ok(plan)) => (Treatment::Power, Some(plan)),
-            _ => (Treatment::Leave, None),
+    /// Returns the option that disturbs the guests least and still clears the node. If that one is
+    /// refused, the user has to choose, because the others do more harm.
+    pub(crate) fn preferred(&self) -> Option<Treatment> {
+        match &self.migration {
+            Some(plan) => plan.is_ok().then_some(Treatment::Migrate),
+            None => self.power.is_ok().then_some(Treatment::Power),
         }
     }
 
+    /// Returns the plan that has the most warnings.
+    pub(super) fn fullest_plan(&self) -> Option<&DrainReport> {
+        self.migration.iter().chain([&self.power]).flatten().next()
+    }
+
     /// Renders the options. `if_left` says what it means to leave the guests.
-    pub(crate) fn render(&self, view: &View, selected: Treatment, if_left: &str) -> Markup {
+    pub(crate) fn render(&self, view: &View, selected: Option<Treatment>, if_left: &str) -> Markup {
         let [migrate, power] = self.labels;
         let leave = view.messages().guests.mark_only;
         let if_left = html! { p.help { (if_left) } };
         html! {
             fieldset.treatments aria-label=(view.messages().guests.guests) {
                 @match &self.migration {
-                    Some(Ok(plan)) => (render_option("migrate", migrate, selected == Treatment::Migrate, &render_steps(view, plan))),
+                    Some(Ok(plan)) => (render_option("migrate", migrate, selected == Some(Treatment::Migrate), &render_steps(view, plan))),
                     Some(Err(error)) => (render_refused(view, migrate, error)),
                     None => {}
                 }
                 @match &self.power {
-                    Ok(plan) => (render_option("power", power, selected == Treatment::Power, &render_steps(view, plan))),
+                    Ok(plan) => (render_option("power", power, selected == Some(Treatment::Power), &render_steps(view, plan))),
                     Err(error) => (render_refused(view, power, error)),
                 }
-                (render_option("leave", leave, selected == Treatment::Leave, &if_left))
+                (render_option("leave", leave, selected == Some(Treatment::Leave), &if_left))
             }
         }
     }
@@ -101,7 +105,7 @@ fn has_migratable_guests(plan: &DrainReport) -> bool {
 fn render_option(value: &str, label: &str, is_selected: bool, effect: &Markup) -> Markup {
     html! {
         div id={ "guests-" (value) } {
-            label.check { input type="radio" name="guests" value=(value) checked[is_selected]; b { (label) } }
+            label.check { input type="radio" name="guests" value=(value) checked[is_selected] required; b { (label) } }
             div.effect { (effect) }
         }
     }

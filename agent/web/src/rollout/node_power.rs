@@ -24,10 +24,10 @@ pub(super) enum PowerAction {
     Shutdown,
 }
 
-#[derive(Clone, Copy, Default, Deserialize)]
-#[serde(default)]
+#[derive(Clone, Copy, Deserialize)]
 pub(super) struct PowerForm {
     guests: Treatment,
+    #[serde(default)]
     force: bool,
 }
 
@@ -102,9 +102,9 @@ async fn render_page(
             @if let Ok(plan) = &plan {
                 @let notes = Vec::from_iter(plan.steps.iter().map(|step| &step.message).filter(|message| !message.is_empty()));
                 @let treatment = match submitted {
-                    Some(form) => form.guests,
-                    None if notes.is_empty() => Treatment::Leave,
-                    None => choice.preferred().0,
+                    Some(form) => Some(form.guests),
+                    None if notes.is_empty() => Some(Treatment::Leave),
+                    None => choice.preferred(),
                 };
                 form.panel #plan method="post" action=(view.current_url) {
                     div.body {

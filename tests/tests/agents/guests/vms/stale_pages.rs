@@ -202,7 +202,10 @@ fn pages_follow_a_full_storage_lost_backups_and_a_dead_node() {
     hosts[1].state().is_full = true;
     let storage = || between(&get("/storage"), r#"data-key="storage/nas1""#, "</tr>").to_owned();
     let row = until("it is full", LATER, storage, |row| row.contains("Full on pve-2"));
-    assert!(row.contains("s fail") && !row.contains("s pass"), "{row}");
+    assert!(
+        row.contains("Active on 1 of 2") && row.contains("s fail") && !row.contains("s pass"),
+        "{row}"
+    );
     let listed = || fleet[0].client().get("storage").unwrap()[0]["nodes"][1].clone();
     until("the API agrees", LATER, listed, |on| on["state"] == "full" && on["used"] == 100);
     hosts[1].state().is_full = false;
@@ -227,6 +230,9 @@ fn pages_follow_a_full_storage_lost_backups_and_a_dead_node() {
     assert!(header.contains("pve-2 is offline") && header.contains("recover-vm"), "{header}");
     assert_eq!(header.matches("<button").count(), header.matches(" disabled ").count(), "{header}");
     assert!(!header.contains("/migrate") && !header.contains("/remove"), "{header}");
+    let drain = get("/nodes/pve-2/drain");
+    let options = between(&drain, r#"class="treatments""#, "</fieldset>");
+    assert!(options.contains(" required") && !options.contains(" checked"), "{options}");
     let menu = get(&format!("{guest}/menu"));
     assert!(menu.contains("recover-vm") && !menu.contains("/clone"), "{menu}");
 
