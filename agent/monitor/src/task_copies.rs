@@ -24,7 +24,7 @@ use peerage_types::token_bucket::{RateLimit, TokenBucket};
 use sha2::{Digest, Sha256};
 use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// How many nodes keep a copy, and how many are asked for it, since the ring may have changed.
 const KEEPERS: usize = 3;
@@ -55,6 +55,12 @@ const RECALL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often one copy is sent to a keeper that does not take it.
 const ATTEMPTS_MAX: u8 = 8;
 
+/// How long the result of a search for a former member's copy is used. A keeper may return meanwhile.
+const FORMER_COPY_LIFETIME: Duration = Duration::from_secs(600);
+
+/// When the copy of each former member was recalled, and its tasks.
+type FormerCopies = BTreeMap<NodeId, (Instant, Option<Vec<TaskEntry>>)>;
+
 /// For each keeper, the digest of the tasks that were last sent, and the attempts that are left.
 type Attempts = BTreeMap<NodeId, ([u8; 32], u8)>;
 
@@ -66,12 +72,19 @@ pub struct TaskCopies {
     /// The rate limit of each sender. It is locked while a copy is written.
     senders: Arc<Mutex<BTreeMap<NodeId, TokenBucket>>>,
     attempts: Arc<std::sync::Mutex<Attempts>>,
+    former: Arc<std::sync::Mutex<FormerCopies>>,
 }
 
 impl TaskCopies {
     /// Starts sending this node's copy, and keeping those of others in `folder`.
     pub fn spawn(node: Arc<Node>, folder: PathBuf, sessions: mpsc::Receiver<Session>) -> Self {
-        let copies = Self { node, folder, senders: Arc::default(), attempts: Arc::default() };
+        let copies = Self {
+            node,
+            folder,
+            senders: Arc::default(),
+            attempts: Arc::default(),
+            former: Arc::default(),
+        };
         spawn(copies.clone().serve(sessions));
         spawn(copies.clone().send_on_changes());
         copies
@@ -90,6 +103,26 @@ impl TaskCopies {
         let copies =
             encoded.filter_map(|bytes| SignedCopy::verify(&bytes, &owner, membership.datacenter));
         copies.max_by_key(|copy| copy.version).map(|copy| copy.tasks)
+    }
+
+    /// Like [`recall`](Self::recall), for a node that has left or was removed. Its copy no longer
+    /// changes, so the result is cached.
+    pub async fn recall_former(&self, owner: NodeId) -> Option<Vec<TaskEntry>> {
+        if let Some((_, tasks)) = self.former_copies().get(&owner) {
+            return tasks.clone();
+        }
+        let tasks = self.recall(owner).await;
+        let mut cached = self.former_copies();
+        if cached.len() < COPIES_MAX {
+            cached.insert(owner, (Instant::now(), tasks.clone()));
+        }
+        tasks
+    }
+
+    fn former_copies(&self) -> MutexGuard<'_, FormerCopies> {
+        let mut cached = self.former.lock().unwrap_or_else(PoisonError::into_inner);
+        cached.retain(|_, (recalled, _)| recalled.elapsed() < FORMER_COPY_LIFETIME);
+        cached
     }
 
     /// Sends this node's copy to the keepers that lack it. Returns whether any is left to try again.

@@ -191,6 +191,13 @@ fn tasks_of_a_removed_node_stay_listed() {
 
     let task = wait_for_task(&fleet[0], "--action settings.set", "ok");
     assert_eq!([&task["node"], &task["target"]], ["pve-2", "app/audited"]);
+    // Later lists do not search for the copy again.
+    for file in fs::read_dir(&folder).unwrap().flatten() {
+        if file.file_name().to_string_lossy().starts_with("copy-") {
+            fs::remove_file(file.path()).unwrap();
+        }
+    }
     let listed = fleet[0].run_cli(&["task", "list"]).assert_exit(0);
+    assert!(listed.stdout.contains("app/audited"), "{}", listed.stdout);
     assert!(!listed.stderr.contains("does not answer"), "{}", listed.stderr);
 }

@@ -7,6 +7,7 @@ mod jobs;
 mod recording;
 mod visibility;
 
+use std::cmp::Reverse;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::cluster::members::{Member, MemberState};
 use peerage_api::monitor::tasks::{GetTask, ListTasks, MissingNode, Task, TaskPage};
 use peerage_api::{ApiError, ApiResult, ErrorCode, Output, Since};
+use peerage_cluster::roster::MembershipState;
 use peerage_host::clock::rfc3339;
 use peerage_monitor_proto::tasks::{TaskEntry, TaskFilter, TaskRecord, TaskStatus};
 use peerage_types::id::NodeId;
@@ -41,7 +43,7 @@ const SINGLE_NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many nodes are asked at once.
 const CONCURRENCY: usize = 64;
 
-/// How many former members a list covers, since each costs a search for its copy.
+/// How many former members a list covers, the latest to go first.
 const FORMER_MEMBERS_MAX: usize = 16;
 
 /// The maximum length of `before`, in bytes.
@@ -94,8 +96,11 @@ impl Serve<ListTasks> for Agent {
         let mut members = list_members(&self.node);
         members.retain(|member| only.is_none_or(|id| id.to_string() == member.id));
         let mut former = Vec::from_iter(members.extract_if(.., |member| member.state.is_gone()));
-        former.sort_by(|a, b| b.joined.cmp(&a.joined));
-        members.extend(former.into_iter().take(FORMER_MEMBERS_MAX));
+        // No task in a copy counts as running.
+        if query.filter.status != Some(TaskStatus::Running) {
+            former.sort_by_cached_key(|member| Reverse(self.departure_ms(member)));
+            members.extend(former.into_iter().take(FORMER_MEMBERS_MAX));
+        }
         let responses = self.fan_out(caller, members, limits, |_| request.clone());
         let mut parts = responses
             .map(|(member, response)| self.tasks_of_member(&query, member, response))
@@ -144,7 +149,6 @@ impl Agent {
     ) -> MemberTasks {
         let TaskQuery { filter, visibility, limit, deadline, is_of_one_node } = query;
         let mut part = MemberTasks::default();
-        let Ok(id) = member.id.parse() else { return part };
         let entries = if member.is_self {
             // One task beyond the limit shows that there is another page.
             self.search_own(filter.clone(), limit + 1, visibility).await
@@ -152,7 +156,7 @@ impl Agent {
             part.has_more = page.next.is_some();
             page.tasks.into_iter().map(to_entry).collect()
         } else {
-            let copy = timeout_at(*deadline, self.copied_tasks(id)).await.ok().flatten();
+            let copy = timeout_at(*deadline, self.copied_tasks(&member)).await.ok().flatten();
             // A former member never answers again, so only a list of its own tasks warns of that.
             if may_see_node(visibility, &member) && (*is_of_one_node || !member.state.is_gone()) {
                 part.missing = Some(missing_node(&member, copy.is_some()));
@@ -188,8 +192,7 @@ impl Agent {
             Some(Ok(task)) => Ok(Some(to_entry(task)).filter(|task| task.id == id)),
             Some(Err(error)) if error.code == ErrorCode::NotFound => Ok(None),
             _ => {
-                let copy =
-                    self.copied_tasks(member.id.parse().map_err(|_| no_task_error(id))?).await;
+                let copy = self.copied_tasks(member).await;
                 let task = copy.into_iter().flatten().find(|task| task.id == id);
                 task.map(Some).ok_or_else(|| {
                     let message = format!(
@@ -270,8 +273,25 @@ impl Agent {
         timeout(SINGLE_NODE_TIMEOUT, self.ask(caller, other, request)).await.ok()
     }
 
-    async fn copied_tasks(&self, node: NodeId) -> Option<Vec<TaskEntry>> {
-        let mut tasks = self.task_copies.as_ref()?.recall(node).await?;
+    /// Returns when a former member has left or was removed.
+    fn departure_ms(&self, member: &Member) -> Option<u64> {
+        let roster = self.node.membership()?.roster();
+        let id: NodeId = member.id.parse().ok()?;
+        let entry = roster.all().find(|entry| entry.id == id)?;
+        match &entry.standing {
+            MembershipState::Left(stamp) | MembershipState::Removed(stamp) => Some(stamp.at_ms),
+            MembershipState::Member => None,
+        }
+    }
+
+    async fn copied_tasks(&self, member: &Member) -> Option<Vec<TaskEntry>> {
+        let copies = self.task_copies.as_ref()?;
+        let node = member.id.parse().ok()?;
+        let mut tasks = if member.state.is_gone() {
+            copies.recall_former(node).await?
+        } else {
+            copies.recall(node).await?
+        };
         for task in tasks.iter_mut().filter(|task| task.status == TaskStatus::Running) {
             task.status = TaskStatus::Unknown;
         }
