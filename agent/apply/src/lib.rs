@@ -288,10 +288,10 @@ impl Programs {
         self.consumers.get(network::NETWORK)?.as_network().map(read)
     }
 
-    /// Measures the storages whose usage is not current.
-    pub async fn refresh_storage_usage(&self) {
+    /// Measures those of the storages at `paths` whose usage is not current.
+    pub async fn refresh_storage_usage(&self, paths: &[String]) {
         let mut outdated = Vec::new();
-        for (_, consumer) in self.consumers.storages().unwrap_or_default() {
+        for consumer in paths.iter().filter_map(|path| self.consumers.get(path)) {
             if let Some(age) = consumer.usage_age()
                 && age > storage::LISTED_USAGE_AGE_MAX
             {

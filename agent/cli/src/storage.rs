@@ -16,7 +16,7 @@ pub(super) async fn run_storage_command(
         return run_object_command(STORAGE, command, client, console).await;
     }
     let storages =
-        console.with_progress("querying the nodes", client.call(&ListStorage {})).await?;
+        console.with_progress("querying the nodes", client.call(&ListStorage::default())).await?;
     if console.wants_json() {
         return console.print_json(&storages);
     }

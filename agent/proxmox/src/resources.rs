@@ -188,7 +188,7 @@ pub(crate) async fn storage_configs(call: &Call) -> Result<BTreeMap<String, Stor
 pub(crate) async fn storage_rows(call: &Call) -> Result<Vec<Value>> {
     let configs = storage_configs(call).await?;
     let mut rows = Vec::new();
-    for storage in unless_forbidden(call.list(ListStorage {}).await)? {
+    for storage in unless_forbidden(call.list(ListStorage { cached: true }).await)? {
         let config = configs.get(&storage.id);
         for status in storage.nodes {
             let is_active = status.state.is_readable();

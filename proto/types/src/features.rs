@@ -25,6 +25,8 @@ pub enum Feature {
     Vmids,
     /// Obeys the affinity rules.
     Affinity,
+    /// Probes its storages for a listing, unless that has `cached`.
+    StorageProbes,
 }
 
 impl Feature {
@@ -35,6 +37,7 @@ impl Feature {
         Self::Firewall,
         Self::Vmids,
         Self::Affinity,
+        Self::StorageProbes,
     ];
 
     /// Returns the name, which is part of the wire format and of the API.
@@ -46,6 +49,7 @@ impl Feature {
             Self::Firewall => "fw",
             Self::Vmids => "id",
             Self::Affinity => "aff",
+            Self::StorageProbes => "df",
         }
     }
 }

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
+use peerage_api::cluster::members::Member;
 use peerage_api::storage::{ListStorage, StorageOnNode, StorageState, StorageStatus};
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Document, Path};
 use peerage_settings::{TYPE, applies_to_node, effective_fields};
+use peerage_types::features::Feature;
 use peerage_types::id::NodeId;
 
 use super::failure::{read_replica, require_membership};
@@ -16,7 +18,7 @@ use super::{Agent, List, Serve};
 const SECTION: &str = "storage/";
 
 impl Serve<ListStorage> for Agent {
-    async fn serve(&self, caller: &Caller, _: ListStorage) -> ApiResult<List<StorageStatus>> {
+    async fn serve(&self, caller: &Caller, request: ListStorage) -> ApiResult<List<StorageStatus>> {
         let membership = require_membership(&self.node)?;
         let roster = membership.roster();
         let me = membership.me;
@@ -31,11 +33,25 @@ impl Serve<ListStorage> for Agent {
         });
         let mut storages: Vec<StorageStatus> = storages.await?;
         let mut reports = BTreeMap::new();
-        let (remote, ()) = tokio::join!(
-            self.list_from_members(caller, &ListStorage {}, |_| true),
-            self.programs.refresh_storage_usage()
+        let visibility = self.visibility_filter(caller);
+        let probed =
+            storages.iter().filter(|storage| !request.cached && visibility.is_visible(*storage));
+        let probed = Vec::from_iter(probed.map(|storage| storage.path.clone()));
+        // An older node would refuse `cached`, and never probes.
+        let is_older = |member: &Member| {
+            request.cached
+                && member
+                    .id
+                    .parse()
+                    .is_ok_and(|id| membership.lacks_feature(&id, Feature::StorageProbes))
+        };
+        let plain = ListStorage::default();
+        let (newer, older, ()) = tokio::join!(
+            self.list_from_members(caller, &request, |member| !is_older(member)),
+            self.list_from_members(caller, &plain, is_older),
+            self.programs.refresh_storage_usage(&probed)
         );
-        for (from, storage) in remote {
+        for (from, storage) in newer.into_iter().chain(older) {
             // A member reports only for itself.
             let Ok(name) = from.parse().map(|id| roster.name_of(&id)) else { continue };
             let report = storage.nodes.into_iter().find(|status| status.node == name);

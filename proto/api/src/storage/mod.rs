@@ -6,14 +6,18 @@ use peerage_access_proto::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Listed, Method, Operation, Restricted};
+use super::{Listed, Method, Operation, Restricted, deserialize_flag};
 
 /// Lists the storages, with their state on each node that they name. A node that does not respond
-/// within two seconds is listed as `unknown`. Each node first measures the usage again, and waits up to a
-/// second for that.
+/// within two seconds is listed as `unknown`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
-pub struct ListStorage {}
+pub struct ListStorage {
+    /// Whether to take the last probe, which can be five minutes old. Otherwise each node probes again,
+    /// and waits up to a second for the result. Set it if you poll.
+    #[serde(deserialize_with = "deserialize_flag", skip_serializing_if = "std::ops::Not::not")]
+    pub cached: bool,
+}
 
 impl Operation for ListStorage {
     type Answer = Listed<StorageStatus>;

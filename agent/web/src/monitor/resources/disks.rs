@@ -17,7 +17,7 @@ pub(crate) async fn show_disks(view: View, Path(node): Path<String>) -> Response
     let host = try_page!(view, view.call(GetHost { node, check_disks: true }).await);
     let labels = &view.messages().resources;
     let usage = &host.usage;
-    let mut storages: Vec<StorageStatus> = view.visible_items(ListStorage {}).await;
+    let mut storages: Vec<StorageStatus> = view.visible_items(ListStorage { cached: true }).await;
     storages.retain(|storage| {
         storage.nodes.iter().any(|on| on.node == usage.node && on.total.is_some())
     });

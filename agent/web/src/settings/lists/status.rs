@@ -43,7 +43,7 @@ impl Statuses {
             "options" => {}
             // Storage has a report of its own, which includes the usage.
             "storage" => {
-                for storage in view.visible_items(ListStorage {}).await {
+                for storage in view.visible_items(ListStorage::default()).await {
                     let nodes = storage.nodes.into_iter().map(|status| NodeStatus {
                         node: status.node,
                         state: to_document_state(&status.state),
@@ -139,6 +139,11 @@ impl NodeStatus {
         }
     }
 
+    fn is_fully_active(&self) -> bool {
+        self.state == DocumentState::Active
+            && self.storage_state.is_none_or(|state| state == StorageState::Active)
+    }
+
     fn is_offline(&self, view: &View) -> bool {
         let mut nodes = view.permitted_nodes().iter();
         self.state == DocumentState::Unknown
@@ -156,10 +161,8 @@ pub(super) fn render_status(view: &View, path: &str, nodes: &[NodeStatus]) -> Ma
     if matches!(worst.state, DocumentState::Disabled | DocumentState::StoredOnly) {
         return html! { span.s.(class) { (word) } };
     }
-    let active = nodes.iter().filter(|status| status.state == DocumentState::Active).count();
+    let active = nodes.iter().filter(|status| status.is_fully_active()).count();
     let worst_count = nodes.iter().filter(|status| status.severity() == worst.severity()).count();
-    let is_unwritable =
-        matches!(worst.storage_state, Some(StorageState::Full | StorageState::ReadOnly));
     let is_open = is_open(view, path);
     let toggle_url =
         view.url_with(&["open", "saved", "undone", "tested"], (!is_open).then_some(("open", path)));
@@ -168,7 +171,7 @@ pub(super) fn render_status(view: &View, path: &str, nodes: &[NodeStatus]) -> Ma
         a.opener href=(toggle_url) aria-expanded=(is_open) data-again[should_poll] {
             span.s.(class) data-mark { ((labels.active_on)(active, nodes.len())) }
         }
-        @if worst.state != DocumentState::Active || is_unwritable {
+        @if !worst.is_fully_active() {
             span.sub2 { ((labels.state_on)(word, &worst.node, worst_count - 1)) }
         } @else if let Some(warned) = nodes.iter().find(|status| status.reason.is_some()) {
             @let more = nodes.iter().filter(|status| status.reason.is_some()).count() - 1;
