@@ -19,6 +19,7 @@ use super::widgets::entries::{Entries, EntryError, with_rejection_status};
 use super::widgets::row_action::RowAction;
 use crate::menu::Page;
 use crate::view::View;
+use crate::widgets::merge::{merge_current, record_originals, render_originals};
 use crate::widgets::table::render_action_table;
 
 /// The path of the form. It edits the rule that the parameter `edit` names, or else adds a rule.
@@ -103,21 +104,23 @@ pub(super) async fn show_form(view: View) -> Response {
         let Some(status) = rules.iter().find(|status| status.rule == name) else {
             return Redirect::to(Page::Affinity.path()).into_response();
         };
-        entries.set("edit", &status.rule);
-        entries.set(
-            "kind",
-            KINDS.iter().find(|(_, kind)| *kind == status.kind).map_or("", |kind| kind.0),
-        );
-        entries.set("guests", &status.guests);
-        entries.set("required", if status.required { "true" } else { "" });
-        for node in &status.nodes {
-            entries.set(&format!("{NODE}{node}"), true);
-        }
-        for field in FIELDS {
-            entries.set(&format!("was.{field}"), value_of(&entries, field));
-        }
+        entries = to_entries(status);
+        record_originals(&mut entries.0);
     }
     render_form(&view, &entries, None)
+}
+
+fn to_entries(status: &AffinityStatus) -> Entries {
+    let mut entries = Entries::default();
+    entries.set("edit", &status.rule);
+    entries
+        .set("kind", KINDS.iter().find(|(_, kind)| *kind == status.kind).map_or("", |kind| kind.0));
+    entries.set("guests", &status.guests);
+    entries.set("required", if status.required { "true" } else { "" });
+    for node in &status.nodes {
+        entries.set(&format!("{NODE}{node}"), true);
+    }
+    entries
 }
 
 fn selected_nodes(entries: &Entries) -> impl Iterator<Item = &str> {
@@ -132,24 +135,33 @@ fn value_of(entries: &Entries, field: &str) -> String {
 }
 
 /// Saves or removes a rule, as the field `do` says.
-pub(super) async fn change_rule(view: View, Form(entries): Form<Entries>) -> Response {
-    match submit(&view, &entries).await {
+pub(super) async fn change_rule(view: View, Form(mut entries): Form<Entries>) -> Response {
+    match submit(&view, &mut entries).await {
         Ok(_) => Redirect::to(Page::Affinity.path()).into_response(),
         Err(rejection) if entries.has("do") => view.render_error_page(&rejection.error),
         Err(rejection) => render_form(&view, &entries, Some(&rejection)),
     }
 }
 
-async fn submit(view: &View, entries: &Entries) -> Result<AffinityStatus, EntryError> {
+async fn submit(view: &View, entries: &mut Entries) -> Result<AffinityStatus, EntryError> {
     if entries.action(&[("", false), ("remove", true)])? {
         return Ok(view.call(RemoveAffinityRule { rule: entries.raw("edit").to_owned() }).await?);
     }
+    let mut current = Entries::default();
+    if let Some(name) = entries.text("edit") {
+        let rules = view.call(ListAffinityRules {}).await?;
+        if let Some(status) = rules.iter().find(|status| status.rule == name) {
+            current = to_entries(status);
+            merge_current(view.messages(), &mut entries.0, &current.0, &[&["kind", "node.*"]])?;
+        }
+    }
+
     let [kind, guests, nodes, required] = FIELDS.map(|field| {
-        Some(value_of(entries, field)).filter(|value| value != entries.raw(&format!("was.{field}")))
+        Some(value_of(entries, field)).filter(|value| *value != value_of(&current, field))
     });
     let kind = KINDS.iter().find(|(name, _)| kind.as_deref() == Some(*name)).map(|(_, kind)| *kind);
     // The boxes of a rule that had nodes may stay checked when it gets another kind.
-    let drops_nodes = entries.raw("kind") != "nodes" && entries.raw("was.kind") == "nodes";
+    let drops_nodes = entries.raw("kind") != "nodes" && current.raw("kind") == "nodes";
     let nodes = nodes
         .filter(|_| !drops_nodes)
         .map(|_| selected_nodes(entries).map(str::to_owned).collect());
@@ -179,9 +191,8 @@ fn render_form(view: &View, entries: &Entries, error: Option<&EntryError>) -> Re
     let form = Widgets::render_form(view, entries, error, |widgets| {
         html! {
             form.panel.form #affinity-rule method="post" action=(PATH) {
-                @for (field, value) in entries.0.iter().filter(|(field, _)| field.starts_with("was.") || *field == "edit") {
-                    input type="hidden" name=(field) value=(value);
-                }
+                input type="hidden" name="edit" value=(name);
+                (render_originals(&entries.0))
                 div.body.fields.two {
                     @if name.is_empty() {
                         div.wide { (widgets.field("rule", messages.vms.name).required().help(messages.vm_backups.snapshot_name_help).input()) }

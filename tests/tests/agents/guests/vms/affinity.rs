@@ -180,13 +180,15 @@ fn form_adds_changes_and_removes_a_rule_and_keeps_a_concurrent_change() {
     let page = root.get(&fleet[0], "/affinity");
     assert!(page.contains("tag:db") && page.contains("No guests"), "{page}");
     let form = root.get(&fleet[0], "/affinity/rule?edit=db");
-    assert!(form.contains(r#"name="was.nodes" value="pve-1""#), "{form}");
+    assert!(form.contains(r#"name="was-node.pve-1" value="true""#), "{form}");
 
     run(&fleet, "affinity set db --required");
-    let before = "edit=db&was.kind=nodes&was.guests=tag:db&was.nodes=pve-1&was.required=";
+    let before =
+        "edit=db&was-edit=db&was-kind=nodes&was-guests=tag:db&was-node.pve-1=true&was-required=";
     assert_eq!(post(&format!("{before}&kind=apart&guests=tag:db&node.pve-1=true")).0, 303);
     let rule = wait_for_rule(&fleet, 1, "unused", 0);
     assert_eq!(json!([rule["kind"], rule["required"], rule["nodes"]]), json!(["apart", true, []]));
+    assert_eq!(post("edit=db&was-guests=tag:old&guests=tag:mine").0, 412);
     assert_eq!(post("edit=db&do=remove").0, 303);
     assert_eq!(fleet[0].client().get("affinity-rules").unwrap(), json!([]));
 }

@@ -208,9 +208,9 @@ fn pages_follow_a_full_storage_lost_backups_and_a_dead_node() {
     );
     let listed = || fleet[0].client().get("storage").unwrap()[0]["nodes"][1].clone();
     until("the API agrees", LATER, listed, |on| on["state"] == "full" && on["used"] == 100);
-    hosts[1].state().is_full = false;
     let polled = || fleet[0].client().get("storage?cached=true").unwrap()[0]["nodes"][1].clone();
     until("a cached listing has the last probe", LATER, polled, |on| on["state"] == "full");
+    hosts[1].state().is_full = false;
 
     let page = until(
         "it has a plan",
