@@ -480,14 +480,15 @@ async fn later_import_follows_a_renamed_pool() {
     pve.write("nodes/pve-1/qemu-server/100.conf", "cores: 1\n")
         .write("user.cfg", &format!("{users}pool:dev::100::\n"));
     pve.import(&agent, "").await;
-    agent.run_cli_ok("pool set dev --name team").await;
+    agent.run_cli_ok("pool set dev --name ci").await;
 
     pve.write("nodes/pve-1/qemu-server/101.conf", "cores: 1\n")
-        .write("user.cfg", &format!("{users}pool:dev::100,101::\n"));
+        .write("user.cfg", &format!("{users}pool:ci::::\npool:dev::100,101::\n"));
     let report = pve.import(&agent, "").await;
     let pools = agent.run_cli_ok("pool list --json").await.json();
     assert_eq!(pools.as_array().unwrap().len(), 1, "{pools:#}");
     assert_outcome(&report, "unchanged", "pool dev");
+    assert_outcome(&report, "kept", "pool ci");
     assert_outcome(&report, "added", "guest 101 in pool dev");
     assert!(can(&agent, "al@pve guest.console /nodes/pve-1/guests/pve/101").await);
 }

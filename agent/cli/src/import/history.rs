@@ -47,6 +47,17 @@ impl History {
         self.items.insert(item.to_owned());
     }
 
+    /// Links the pool that Proxmox VE calls `original` to the ID that it has here.
+    pub(super) fn insert_pool(&mut self, original: &str, id: &str) {
+        self.items.insert(format!("pool:{id}:{original}"));
+    }
+
+    /// Returns the name that the pool with this ID has in Proxmox VE.
+    pub(super) fn pool_origin(&self, id: &str) -> Option<&str> {
+        let prefix = format!("pool:{id}:");
+        self.items.iter().find_map(|item| item.strip_prefix(&prefix))
+    }
+
     /// Reports an item that the cluster lacks, if an earlier import has added it.
     pub(super) fn was_removed(&self, item: &str, report: &mut Report) -> bool {
         let was_imported = self.contains(item);

@@ -335,9 +335,12 @@ impl Evacuation<'_> {
             let node = self.membership.roster().name_of(&host);
             let reports = self.guests.fetch_guests(&[host]).await;
             let is_current = reports.get(&host).is_some_and(|report| report.age.is_none());
-            let step = if !is_current {
-                let message = format!("it was last seen on {node}, which does not answer");
-                drain_step(&guest.moved, &guest.name, StepOutcome::Left, message)
+            let step = if migrates && !is_current {
+                let message = format!(
+                    "it was last seen on {node}, which does not answer, so the resume will fail: one \
+                     without --migrate leaves it there"
+                );
+                drain_step(&guest.moved, &guest.name, StepOutcome::Planned, message)
             } else if migrates {
                 let message = if is_container_uuid(&guest.moved.key) {
                     format!("it is migrated back from {node}, which restarts it")

@@ -85,7 +85,8 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
     }
     if let Some(changes) = after_moves {
         drop(lock);
-        return change(worker, id, &changes);
+        return change(worker, id, &changes)
+            .map_err(|why| why.kind.error(format_args!("the disks were moved, but {why}")));
     }
     Vm::load(worker, id)?.details(worker)
 }

@@ -40,6 +40,9 @@ pub struct NodeVms {
     /// Those of them that are containers.
     #[serde(default)]
     pub containers: BTreeSet<String>,
+    /// Whether the node allows failover, or has a VM with it.
+    #[serde(default)]
+    pub allows_failover: bool,
     /// The enabled backup jobs, by ID.
     pub jobs: BTreeMap<String, JobSelection>,
     /// Who has a grant, a deny rule or a token scope on the node or on one of the VMs, such as
@@ -98,6 +101,8 @@ impl NodeVms {
                 "once {node} is off, `peerage guest recover` lists the VMs that another node can \
                  take over from shared storage or from a replica"
             ));
+        }
+        if self.allows_failover {
             warnings.push(format!(
                 "VMs with failover lose it if {node} still runs, and fail over as usual if it is dead"
             ));

@@ -61,7 +61,7 @@ impl<'a> PoolImport<'a> {
 
         for pool in client.call(&ListPools {}).await? {
             for (original, _) in import.imported.iter().filter(|(_, new)| new.name == pool.name) {
-                import.history.insert(&history_item(original, &pool));
+                import.history.insert_pool(original, &pool.id);
             }
         }
         Ok(import)
@@ -70,7 +70,7 @@ impl<'a> PoolImport<'a> {
     /// Returns the name of the pool that an earlier import has added, which may have been renamed.
     fn current_name(&self, original: &str) -> Option<String> {
         let mut pools = self.existing.iter();
-        let pool = pools.find(|pool| self.history.contains(&history_item(original, pool)))?;
+        let pool = pools.find(|pool| self.history.pool_origin(&pool.id) == Some(original))?;
         Some(pool.name.clone())
     }
 
@@ -162,7 +162,9 @@ impl<'a> PoolImport<'a> {
         }
 
         if let Some(pool) = self.existing.iter().find(|pool| pool.name.eq_ignore_ascii_case(name)) {
-            let is_imported = pool.name == name && is_marked(&pool.comment);
+            let is_imported = pool.name == name
+                && is_marked(&pool.comment)
+                && self.history.pool_origin(&pool.id).is_none_or(|origin| origin == original);
             if is_imported {
                 report.record(Outcome::Unchanged, &item, "");
             } else {
@@ -224,9 +226,4 @@ impl<'a> PoolImport<'a> {
         report.record(outcome, item, "");
         Ok(true)
     }
-}
-
-/// Links a pool of Proxmox VE to the ID that it has here.
-fn history_item(original: &str, pool: &Pool) -> String {
-    format!("pool:{original}:{}", pool.id)
 }

@@ -120,6 +120,9 @@ impl Agent {
             return summary;
         }
 
+        let failover = self.vms.failover_records().await;
+        summary.allows_failover = failover.is_ok_and(|records| records.nodes.contains_key(&node));
+
         let visibility = self.visibility_filter(caller);
         let policy = &visibility.policy;
         let sees_all_jobs = visibility.is_allowed(Privilege::GuestAudit.on(Resource::Root));

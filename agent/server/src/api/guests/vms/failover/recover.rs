@@ -188,7 +188,8 @@ impl Agent {
                     )
                 };
                 let error = refused_error(message).hint(
-                    "make sure that the host is powered off, and confirm that with --owner-is-off",
+                    "a VM with failover moves by itself (see `peerage failover status`); for any other, \
+                     make sure that the host is powered off, and confirm that with --owner-is-off",
                 );
                 Err(error.at("owner_is_off"))
             }

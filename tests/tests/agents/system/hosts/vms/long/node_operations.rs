@@ -71,7 +71,6 @@ const DEPARTURE: &[&str] = &[
     "token:ci",
     "user:ada, user:bob",
     "peerage guest recover",
-    "VMs with failover lose it if pve-2 still runs",
 ];
 const ARRIVAL: &[&str] = &["these VMs have joined with pve-2: db, web"];
 const SKIPPED: &str = "by-tag skips these VMs while they are on pve-2: db, web";

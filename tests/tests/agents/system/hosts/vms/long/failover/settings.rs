@@ -42,7 +42,7 @@ fn vm_stays_supervised_when_its_storage_or_its_cluster_is_gone() {
     wait_until_ready(owner, "a");
     assert_no_failover(&site, &watchdogs);
 
-    run(owner, "peerage leave --yes");
+    prints(owner, "peerage leave --yes 2>&1", "VMs with failover lose it");
     wait_until_disarmed(&watchdogs[0]);
     wait_for(owner, "peerage failover status", "disarmed");
     prints(owner, "virsh domstate a", "running");

@@ -74,17 +74,18 @@ fn parked_vm_raises_no_backup_warning_and_is_not_promised_back_from_a_dead_node(
     wait_for(first, "peerage guest backup status", "home");
     run(first, "peerage node drain pve-1 --migrate --yes");
     wait_for(second, "peerage guest backup status", "no longer selects");
-    // The warning would begin after five seconds.
-    let status = run(second, "sleep 12; peerage status 2>&1 || true");
+    // The warning would begin within 15 s.
+    let status = run(second, "sleep 20; peerage status 2>&1 || true");
     assert!(!status.contains("dropped out"), "{status}");
 
     run(second, "systemctl stop peerage");
     let plan = "peerage node resume pve-1 --migrate --dry-run";
     wait_for(first, plan, "it was last seen on pve-2, which does not answer");
+    refuses(first, "peerage node resume pve-1 --migrate", "was not migrated back from pve-2");
+    run(first, "peerage node resume pve-1");
 
     run(second, "systemctl start peerage");
     site.wait_all_alive();
-    run(first, "peerage node resume pve-1 --mark-only");
     wait_for(second, "peerage status", "dropped out");
 }
 
