@@ -182,7 +182,11 @@ impl Domain {
         let next = next_domain.summary(spec);
 
         let mut items: Vec<&HardwareItem> = current.keys().chain(next.keys()).collect();
-        items.sort_by_key(|item| item.as_str());
+        // `disk2` comes before `disk10`.
+        items.sort_by_key(|item| {
+            let name = item.as_str();
+            (name.trim_end_matches(char::is_numeric), name.len(), name)
+        });
         items.dedup();
 
         let mut changes = Vec::new();

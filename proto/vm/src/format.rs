@@ -10,7 +10,7 @@ use peerage_guest::vm::hardware::FIRST_REVISION;
 use crate::cloud_init::CloudInit;
 use crate::models::{CpuModel, DiskBus};
 use crate::settings::is_default;
-use crate::spec::{Disk, VmSpec, Volume};
+use crate::spec::{Disk, FIRST_FURTHER_DISK, VmSpec, Volume};
 
 /// The format that release 0.3 reads and writes.
 pub const FIRST_FORMAT: u32 = 1;
@@ -37,9 +37,12 @@ pub const OWNERS_FORMAT: u32 = 7;
 /// The format that adds failover from a replica.
 pub const REPLICA_FAILOVER_FORMAT: u32 = 8;
 
-/// The format that adds the firewall, and the devices of containers. It keeps a filtered guest from a
-/// node that would leave it open.
+/// The format that adds the firewall, the devices of containers, and further disks. It keeps a filtered
+/// guest from a node that would leave it open.
 pub const FIREWALL_FORMAT: u32 = 9;
+
+/// The most SATA controllers that a VM has in an earlier format.
+const FIRST_SATA_CONTROLLERS: u8 = 3;
 
 /// The newest format that this version reads.
 pub const NEWEST_FORMAT: u32 = 9;
@@ -52,7 +55,10 @@ pub trait Stored {
 
 impl Stored for VmSpec {
     fn lowest_format(&self) -> u32 {
-        if !self.firewall.is_default() {
+        if !self.firewall.is_default()
+            || lowest_format_of(&self.disks) == FIREWALL_FORMAT
+            || self.controller_count(&DiskBus::Sata, &self.disks) > FIRST_SATA_CONTROLLERS
+        {
             return FIREWALL_FORMAT;
         }
         if self.replica_failover().is_some() {
@@ -102,6 +108,7 @@ impl Stored for Disk {
     fn lowest_format(&self) -> u32 {
         let has_new_hardware = self.bus == DiskBus::Ide || !is_default(&self.settings);
         match self.chain.volume {
+            _ if self.index >= FIRST_FURTHER_DISK => FIREWALL_FORMAT,
             Volume::Zvol(_) | Volume::Rbd(_) => VOLUMES_FORMAT,
             Volume::File(_) | Volume::Logical(_) if has_new_hardware => HARDWARE_FORMAT,
             Volume::File(_) | Volume::Logical(_) => FIRST_FORMAT,

@@ -18,8 +18,10 @@ use crate::settings::{DiskSettings, MachineSettings, is_default};
 /// The name of the first CD drive.
 pub const CDROM: &str = "cdrom";
 
-/// Maximum number of disks of a VM.
-pub const DISKS_MAX: u8 = 10;
+/// Maximum number of disks of a VM. The last one on IDE has the [target](Disk::target) `hdz`.
+pub const DISKS_MAX: u8 = 20;
+/// The lowest index of a *further* disk, which needs a PCI bridge and a newer format than 0.4 reads.
+pub(crate) const FIRST_FURTHER_DISK: u8 = 10;
 /// Maximum number of network cards of a VM.
 pub const NICS_MAX: u8 = 8;
 /// Maximum number of CD drives of a VM.
@@ -30,6 +32,9 @@ pub(crate) const USB_PORTS_MAX: u8 = 15;
 /// The default address of the cloud-init disk. It comes after every other disk, so that adding a
 /// disk renames none.
 pub(crate) const SEED_ADDRESS: PciAddress = [0, 0x1c, 0];
+
+/// The last letter in the target of `cdrom1`. The other further CD drives follow it.
+const FURTHER_CD_LETTER: u8 = b'p';
 
 /// The formats that a firmware file can have.
 const FIRMWARE_FORMATS: [&str; 2] = ["raw", "qcow2"];
@@ -517,7 +522,11 @@ impl Disk {
             DiskBus::Ide => ("hd", b'd'),
             _ => ("sd", b'b'),
         };
-        format!("{prefix}{}", char::from(first_letter.saturating_add(self.index)))
+        let mut letter = first_letter.saturating_add(self.index);
+        if self.bus != DiskBus::Virtio && letter >= FURTHER_CD_LETTER {
+            letter = letter.saturating_add(CDS_MAX - 1);
+        }
+        format!("{prefix}{}", char::from(letter))
     }
 
     /// Returns whether it is a file in the directory that peerage makes for this VM.
@@ -544,13 +553,13 @@ impl CdDrive {
         cd_name(self.index)
     }
 
-    /// Returns its name in libvirt. The letters of further drives follow those of the disks.
+    /// Returns its name in libvirt. The disks skip the letters of further drives.
     pub(crate) fn target(&self) -> String {
         let is_ide = self.port.bus == DiskBus::Ide;
         let letter = match self.index {
             0 if is_ide => b'c',
             0 => b'a',
-            index => b'o'.saturating_add(index),
+            index => FURTHER_CD_LETTER.saturating_add(index - 1),
         };
         format!("{}{}", if is_ide { "hd" } else { "sd" }, char::from(letter))
     }

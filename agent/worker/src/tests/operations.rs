@@ -154,6 +154,24 @@ fn restore_in_place_is_atomic() {
 }
 
 #[test]
+fn twenty_disks_keep_their_own_data() {
+    let host = TestHost::new();
+    // disk1 shares its storage with disk10, disk13 and others whose names start alike.
+    let storages: Vec<_> = ["dir", "thin", "zfs"].into_iter().cycle().take(20).collect();
+    let id = host.create("web", "linux", &storages);
+    let mut saved: Vec<_> = (0..20).map(|index| format!("web {index}")).collect();
+    let backup = host.write_backup("web");
+    host.write_as_guest("web", "later");
+
+    host.request(&json!({"backup": {"restore": [backup, {"in_place": true}]}})).unwrap();
+    assert_eq!(host.read_as_guest("web"), saved);
+
+    host.request(&json!({"change": [id, {"remove_disks": ["disk1"]}]})).unwrap();
+    saved.remove(1);
+    assert_eq!(host.read_as_guest("web"), saved);
+}
+
+#[test]
 fn edit_of_a_derived_setting_with_virsh_is_not_reset_silently() {
     let host = TestHost::new();
     let id = host.create("web", "linux", &["dir"]);

@@ -16,18 +16,18 @@ use super::pci_xml::Q35_CHIPSET_SLOT;
 use crate::models::DiskBus;
 use crate::passthrough::DEVICE_FIELD;
 use crate::quirks::Quirk;
-use crate::spec::{DISKS_MAX, NICS_MAX, PciAddress, SEED_ADDRESS, VmSpec};
+use crate::spec::{FIRST_FURTHER_DISK, NICS_MAX, PciAddress, SEED_ADDRESS, VmSpec};
 use crate::{Result, fail_at};
 
 /// The slots of the root bus for network cards and disks. The first [`NICS_MAX`] are meant for the
 /// cards. The chipset uses none of them.
-pub(super) const SLOTS: Range<u8> = 0x08..0x08 + NICS_MAX + DISKS_MAX;
+pub(super) const SLOTS: Range<u8> = 0x08..0x08 + NICS_MAX + FIRST_FURTHER_DISK;
 
 /// The slots of the root bus that neither chipset, nor a card or a disk prefers.
 pub(super) const SPARE_SLOTS: [u8; 3] = [0x1a, 0x1d, 0x1e];
 
 /// The slots of a PCI bridge that no card, disk or cloud-init seed prefers.
-const CONTROLLER_SLOTS: [u8; 12] = [1, 2, 3, 4, 5, 6, 7, 0x1a, 0x1b, 0x1d, 0x1e, 0x1f];
+pub(super) const CONTROLLER_SLOTS: [u8; 12] = [1, 2, 3, 4, 5, 6, 7, 0x1a, 0x1b, 0x1d, 0x1e, 0x1f];
 
 /// The slot of i440fx's south bridge.
 const I440FX_CHIPSET_SLOT: u8 = 1;
@@ -109,6 +109,7 @@ impl VmSpec {
             return;
         }
 
+        let has_further_disks = self.disks.iter().any(|disk| disk.index >= FIRST_FURTHER_DISK);
         for device in devices {
             let is_placed = self.platform.settings.pci_addresses.0.contains_key(&device);
             // Without an address, the seed would be on the root bus, ahead of the disks of a bridge.
@@ -121,6 +122,9 @@ impl VmSpec {
             let preferred = self.preferred_slot(device).into_iter();
             let slots = preferred.chain(SPARE_SLOTS).chain(SLOTS.rev());
             let on_bridge = match device {
+                BuiltInDevice::Scsi(FIRST_FURTHER_DISK..) if has_further_disks => {
+                    self.place_on_further_bridge(&[])
+                }
                 // A disk may bring its controller while the VM runs.
                 BuiltInDevice::Scsi(_) => {
                     self.free_hotplug_address(CONTROLLER_SLOTS.into_iter(), &[])

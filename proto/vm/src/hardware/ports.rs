@@ -10,7 +10,7 @@ use crate::spec::{Disk, DrivePort, Platform, VmSpec};
 use crate::{Result, fail, fail_at};
 
 const SCSI_PORTS: u8 = 31;
-const SATA_CONTROLLERS: u8 = 3;
+const SATA_CONTROLLERS: u8 = 4;
 const SATA_PORTS_PER_CONTROLLER: u8 = 6;
 pub(crate) const LSI_PORTS: u8 = 7;
 const IDE_CHANNELS: u8 = 2;

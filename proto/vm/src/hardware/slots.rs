@@ -9,8 +9,8 @@ use peerage_guest::vm::hardware::PciControllerModel::{
 };
 use peerage_guest::vm::hardware::{FIRST_REVISION, PciController, PciLocation};
 
-use super::pci::{SLOTS, SPARE_SLOTS};
-use crate::spec::{PciAddress, Platform, SEED_ADDRESS, VmSpec};
+use super::pci::{CONTROLLER_SLOTS, SLOTS, SPARE_SLOTS};
+use crate::spec::{FIRST_FURTHER_DISK, NICS_MAX, PciAddress, Platform, SEED_ADDRESS, VmSpec};
 
 impl Platform {
     /// Returns the listed controller that provides a bus. The list starts at bus 1, as the root bus
@@ -42,28 +42,66 @@ impl VmSpec {
         let platform = &self.platform;
         let controllers = &platform.settings.pci_controllers.0;
         let has_bridge = controllers.iter().any(|controller| controller.model == PciBridge);
-        // libvirt provides the buses that the list lacks, and the bridge would take the first one.
-        let uses_unlisted_bus =
-            self.used_buses().iter().any(|bus| usize::from(*bus) > controllers.len());
         let needs_bridge = platform.is_q35() && platform.revision != FIRST_REVISION && !has_bridge;
-        if !needs_bridge || uses_unlisted_bus {
-            return false;
+        needs_bridge && self.add_bridge(&[]).is_some()
+    }
+
+    /// Adds a PCI bridge, and returns its bus. It goes behind the last one, so the guest finds it last.
+    fn add_bridge(&mut self, reserved: &[PciAddress]) -> Option<u8> {
+        let count = self.platform.settings.pci_controllers.0.len();
+        // libvirt provides the buses that the list lacks, and the bridge would take the first one.
+        let uses_unlisted_bus = self.used_buses().iter().any(|bus| usize::from(*bus) > count);
+        if uses_unlisted_bus || (count == 0 && self.platform.revision == FIRST_REVISION) {
+            return None;
         }
 
-        let slots = SPARE_SLOTS.into_iter().rev().chain(SLOTS.rev());
-        let Some(address) = self.first_free_slot(slots) else { return false };
+        let address = match self.last_bridge() {
+            Some(bus) => self.free_slot_on(bus, CONTROLLER_SLOTS.into_iter().rev(), reserved),
+            None => {
+                self.free_slot_on(0, SPARE_SLOTS.into_iter().rev().chain(SLOTS.rev()), reserved)
+            }
+        }?;
         let bridge = PciController { model: PciBridge, address: PciLocation(address) };
         self.platform.settings.pci_controllers.0.push(bridge);
-        true
+        self.last_bridge()
+    }
+
+    /// Returns an address for a further disk or its controller, on a bridge without any of the first
+    /// disks, which is added if necessary. In a slot before theirs, it would rename them in the guest.
+    pub(crate) fn place_on_further_bridge(
+        &mut self,
+        reserved: &[PciAddress],
+    ) -> Option<PciAddress> {
+        let first_disks = self.disks.iter().filter(|disk| disk.index < FIRST_FURTHER_DISK);
+        let their_buses: Vec<u8> = first_disks.filter_map(|disk| Some(disk.address?[0])).collect();
+        let bus = match self.last_bridge() {
+            Some(bus) if !their_buses.contains(&bus) => bus,
+            _ => self.add_bridge(reserved)?,
+        };
+        self.free_slot_on(bus, SLOTS.skip(NICS_MAX.into()).chain(CONTROLLER_SLOTS), reserved)
+    }
+
+    /// Returns the bus of the last PCI bridge.
+    fn last_bridge(&self) -> Option<u8> {
+        let controllers = &self.platform.settings.pci_controllers.0;
+        let position = controllers.iter().rposition(|controller| controller.model == PciBridge)?;
+        u8::try_from(position + 1).ok()
+    }
+
+    fn free_slot_on(
+        &self,
+        bus: u8,
+        slots: impl Iterator<Item = u8>,
+        reserved: &[PciAddress],
+    ) -> Option<PciAddress> {
+        let mut addresses = slots.map(|slot| [bus, slot, 0]);
+        addresses.find(|address| !reserved.contains(address) && self.is_slot_free(*address))
     }
 
     /// Returns the address of the cloud-init seed in a q35 machine with a bridge. Linux names the disks
     /// of the root bus first, so there the seed would become `vda`.
     pub(super) fn seed_address_on_bridge(&self) -> Option<PciAddress> {
-        let controllers = &self.platform.settings.pci_controllers.0;
-        let last_bridge =
-            controllers.iter().rposition(|controller| controller.model == PciBridge)?;
-        let bus = u8::try_from(last_bridge + 1).ok()?;
+        let bus = self.last_bridge()?;
         let [_, slot, _] = SEED_ADDRESS;
         let address = [bus, slot, 0];
         (self.platform.is_q35() && self.is_slot_free(address)).then_some(address)

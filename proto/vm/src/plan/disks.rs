@@ -8,7 +8,7 @@ use peerage_guest::vm::{ByteSize, DiskOptions};
 
 use super::draft::{Draft, Fill};
 use crate::models::DiskBus;
-use crate::spec::{Base, Chain, DISKS_MAX, Disk, NICS_MAX, Volume};
+use crate::spec::{Base, Chain, DISKS_MAX, Disk, FIRST_FURTHER_DISK, NICS_MAX, Volume};
 use crate::storage::CloneLink;
 use crate::{Result, fail, fail_at};
 
@@ -70,7 +70,9 @@ impl Draft<'_> {
         if let Some(bus) = options.bus {
             disk.bus = bus.into();
         }
-        self.place_disk(&mut disk)?;
+        if options.address.is_none() {
+            self.place_disk(&mut disk)?;
+        }
         self.configure_and_add_disk(disk, options)
     }
 
@@ -171,10 +173,16 @@ impl Draft<'_> {
     }
 
     /// Gives `disk` a free port or PCI address on its bus. The planned VM must not have it yet.
-    pub(super) fn place_disk(&self, disk: &mut Disk) -> Result<()> {
+    pub(super) fn place_disk(&mut self, disk: &mut Disk) -> Result<()> {
         disk.address = None;
         disk.set_port(None);
-        if disk.bus == DiskBus::Virtio {
+        if disk.bus == DiskBus::Virtio && disk.index >= FIRST_FURTHER_DISK {
+            disk.address = self.spec.place_on_further_bridge(&self.requested_addresses);
+            if disk.address.is_none() {
+                let name = disk.name();
+                fail_at!("bus", Refused, "the VM has no free PCI slot for {name}: use bus=scsi");
+            }
+        } else if disk.bus == DiskBus::Virtio {
             // The slots of disks follow those of the network cards.
             disk.address = self.unused_pci_address(NICS_MAX + disk.index);
         } else {

@@ -53,7 +53,7 @@ pub(super) struct Draft<'h> {
     pub(super) warnings: Vec<String>,
     pub(super) fills: Vec<(u8, Fill)>,
     /// The PCI addresses that the request names, which no other device may be given.
-    requested_addresses: Vec<PciAddress>,
+    pub(super) requested_addresses: Vec<PciAddress>,
 }
 
 impl<'h> Draft<'h> {

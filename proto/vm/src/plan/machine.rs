@@ -115,12 +115,14 @@ impl Draft<'_> {
                 self.spec.nics[position].address = self.unused_pci_address(index);
             }
         }
-        for mut disk in self.spec.disks.clone() {
-            if disk.address.is_some_and(|address| !VmSpec::is_portable_address(address)) {
-                self.spec.disks.retain(|other| other.index != disk.index);
-                self.place_disk(&mut disk)?;
-                self.spec.disks.push(disk);
-            }
+        // All leave first, because no bridge can be added while a disk is on a bus of the old chipset.
+        let displaced = self.spec.disks.extract_if(.., |disk| {
+            disk.address.is_some_and(|address| !VmSpec::is_portable_address(address))
+        });
+        let displaced: Vec<_> = displaced.collect();
+        for mut disk in displaced {
+            self.place_disk(&mut disk)?;
+            self.spec.disks.push(disk);
         }
         self.spec.disks.sort_by_key(|disk| disk.index);
 

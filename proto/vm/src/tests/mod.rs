@@ -16,6 +16,7 @@ mod hardware;
 mod hardware_copies;
 mod headers;
 mod hotplug;
+mod many_disks;
 mod ovf_imports;
 mod passthrough;
 mod plans;

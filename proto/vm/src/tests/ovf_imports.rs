@@ -11,7 +11,7 @@ use crate::archive::samples::OVF;
 use crate::import::ovf::{decode_document, translate};
 use crate::models::DiskBus;
 use crate::plan::plan_import;
-use crate::spec::VmSpec;
+use crate::spec::{DrivePort, VmSpec};
 
 fn import(text: &str) -> Result<VmSpec> {
     let vm = translate(text, None, &[])?.vm;
@@ -76,6 +76,35 @@ fn disks_with_one_unit_on_two_controllers_both_arrive() {
     let spec = import(&OVF.replace(">6<", ">5<").replace("<!-- hardware -->", second)).unwrap();
     assert!(!spec.platform.is_q35() && spec.disks.iter().all(|disk| disk.bus == DiskBus::Ide));
     assert_eq!(spec.disks[1].chain.size, ByteSize::mib(2));
+}
+
+/// vCenter's appliance has up to 17 disks on three SCSI controllers, and a CD drive.
+#[test]
+fn appliance_with_many_disks_on_three_controllers_arrives_whole() {
+    let mut items = "<Item><ResourceType>15</ResourceType></Item>".to_owned();
+    for number in [1, 2] {
+        items += &format!(
+            "<Item><InstanceID>{}</InstanceID><Address>{number}</Address>
+            <ResourceSubType>VirtualSCSI</ResourceSubType><ResourceType>6</ResourceType></Item>",
+            3 + number
+        );
+    }
+    let on_first = (1..16).filter(|unit| *unit != 7).map(|unit| (3, unit));
+    for (parent, unit) in on_first.chain([(4, 0), (5, 0)]) {
+        items += &format!(
+            "<Item><AddressOnParent>{unit}</AddressOnParent><Parent>{parent}</Parent>
+            <HostResource>/disk/empty</HostResource><ResourceType>17</ResourceType></Item>"
+        );
+    }
+    let text = OVF.replace("<!-- hardware -->", &items);
+
+    for (model, bus) in [("VirtualSCSI", DiskBus::Scsi), ("lsilogic", DiskBus::Sata)] {
+        let spec = import(&text.replace("VirtualSCSI", model)).unwrap();
+        assert_eq!(spec.disks[0].chain.size, ByteSize::mib(1));
+        let ports: Vec<_> = spec.disks.iter().map(|disk| disk.port().unwrap()).collect();
+        let expected: Vec<_> = (0..17).map(|port| DrivePort { bus: bus.clone(), port }).collect();
+        assert_eq!(ports, expected);
+    }
 }
 
 #[test]

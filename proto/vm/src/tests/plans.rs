@@ -19,7 +19,7 @@ fn wrong_options_are_refused() {
         (json!({"linked": true}), "needs an image"),
         (json!({"image": "other/a.qcow2", "linked": true}), "storage of its source"),
         (json!({"disks": [{"storage": "nas", "size": 0}]}), "between 1 MiB and 100 GiB"),
-        (json!({"disks": vec![json!({"storage": "nas"}); 11]}), "at most 10"),
+        (json!({"disks": vec![json!({"storage": "nas"}); 21]}), "at most 20"),
         (json!({"nets": vec![json!({"network": "lan"}); 9]}), "at most 8"),
         (json!({"nets": [{"network": "lan", "tag": 5}]}), "not VLAN-aware"),
         (json!({"nets": [{"network": "lan", "tag": 5, "mac": "x"}]}), "not VLAN-aware"),

@@ -87,8 +87,11 @@ async fn load_form(
         Err(load_error) => return view.render_error_page(error_to_show(error, &load_error)),
     };
 
+    let mut saved: Vec<_> = found.iter().flat_map(|backup| &backup.disks).collect();
+    // `disk2` comes before `disk10`.
+    saved.sort_by_key(|(name, _)| name.len());
     let mut disks = Choices::default();
-    for (name, size) in found.iter().flat_map(|backup| &backup.disks) {
+    for (name, size) in saved {
         disks = disks.option(name, &format!("{name} ({size})"));
     }
     let vms = changeable_vms(view).await;

@@ -3,7 +3,7 @@
 use peerage_tests::hosts::Host;
 
 use super::{qemu_arguments, settled_details};
-use crate::system::hosts::vms::backup_site::{backup_site, backups, directory};
+use crate::system::hosts::vms::backup_site::{backup_site, backups, directory, disk_file, disk_io};
 use crate::system::hosts::vms::migration_site::{start_counter, wait_for_counter};
 use crate::system::hosts::vms::site::{console, disk_path, prints, refuses, run};
 
@@ -151,4 +151,29 @@ fn other_firmware_gets_new_variables_and_a_rollback_brings_the_old_ones_back() {
     assert_eq!(sizes(), "");
     run(host, "peerage guest snapshot rollback a uefi --yes");
     assert_eq!(sizes(), "540672");
+}
+
+#[test]
+fn vm_with_twenty_disks_boots_migrates_and_is_restored() {
+    let Some(site) = backup_site(2) else { return };
+    let host = &site[0];
+    for (name, bus, machine) in
+        [("a", "virtio", "q35"), ("b", "scsi", "i440fx"), ("c", "sata", "q35")]
+    {
+        let disks = format!(" --disk nas1:1M,bus={bus}").repeat(19);
+        let options = format!("--machine {machine}{disks}");
+        drop(start_counter(host, &format!("pve-1/{name}"), "nas1", &options));
+        assert_eq!(settled_details(host, name)["disks"].as_array().unwrap().len(), 20);
+    }
+    run(host, "peerage guest kill pve-1/b; peerage guest kill pve-1/c");
+
+    disk_io(host, "a", 19, "write -P 19 0 64k");
+    run(host, "peerage guest backup pve-1/a; peerage guest migrate pve-1/a pve-2");
+    wait_for_counter(&mut console(host, "pve-2/a"), 1);
+    let read = format!("qemu-io -r -U -c 'read -P 19 0 64k' {}", disk_file("a", "vdt"));
+    run(&site[1], &read);
+
+    disk_io(&site[1], "a", 19, "write -P 1 0 64k");
+    run(&site[1], "peerage guest kill pve-2/a; peerage guest restore san/a --in-place --yes");
+    run(&site[1], &read);
 }
