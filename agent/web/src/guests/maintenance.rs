@@ -10,9 +10,9 @@ use peerage_api::text::url_encoded;
 use serde::Deserialize;
 
 use super::components::TOPIC;
-use super::maintenance_choice::{MaintenanceChoice, Treatment};
 use crate::page::{render_field, render_warning};
 use crate::view::View;
+use crate::widgets::maintenance_choice::{MaintenanceChoice, Treatment};
 
 /// Whether a plan starts or ends the maintenance of a node.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -13,7 +13,6 @@ mod host_devices;
 mod list;
 mod load;
 mod maintenance;
-pub(super) mod maintenance_choice;
 mod migrate;
 mod migrations;
 mod node;

@@ -10,10 +10,10 @@ use peerage_api::{ApiError, ErrorCode, Operation as _};
 use serde::Deserialize;
 
 use super::page;
-use crate::guests::maintenance_choice::{MaintenanceChoice, Treatment};
 use crate::menu::Page;
 use crate::page::{render_checkbox, try_page, with_error_status};
 use crate::view::View;
+use crate::widgets::maintenance_choice::{MaintenanceChoice, Treatment};
 
 pub(super) const PATH: &str = "/nodes/{node}/power/{action}";
 

@@ -7,6 +7,7 @@ pub(crate) mod gauge;
 pub(crate) mod guest_kind;
 pub(crate) mod input;
 pub(crate) mod layout;
+pub(crate) mod maintenance_choice;
 pub(crate) mod markdown;
 pub(crate) mod merge;
 pub(crate) mod pool_tree;

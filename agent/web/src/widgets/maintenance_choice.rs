@@ -23,7 +23,7 @@ pub(crate) enum Treatment {
 
 /// The options that apply to a node and that the user may choose, besides [`Treatment::Leave`].
 pub(crate) struct MaintenanceChoice {
-    pub(super) power: ApiResult<DrainReport>,
+    pub(crate) power: ApiResult<DrainReport>,
     /// `None` if no guest is of a kind that migrates, or the cluster has no other node.
     migration: Option<ApiResult<DrainReport>>,
     /// The labels of migrating and of powering.
@@ -43,7 +43,7 @@ impl MaintenanceChoice {
         Self { power, migration, labels }
     }
 
-    pub(super) async fn for_resume(view: &View, node: &str) -> Self {
+    pub(crate) async fn for_resume(view: &View, node: &str) -> Self {
         let request = ResumeNode { node: node.to_owned(), dry_run: true, ..ResumeNode::default() };
         let power = view.call(request.clone()).await;
         let mut migration = None;
@@ -56,7 +56,7 @@ impl MaintenanceChoice {
     }
 
     /// Returns whether loading it has run the checks of migrations, which are too slow for live updates.
-    pub(super) fn is_expensive(&self) -> bool {
+    pub(crate) fn is_expensive(&self) -> bool {
         self.migration.is_some()
     }
 
@@ -70,7 +70,7 @@ impl MaintenanceChoice {
     }
 
     /// Returns the plan that has the most warnings.
-    pub(super) fn fullest_plan(&self) -> Option<&DrainReport> {
+    pub(crate) fn fullest_plan(&self) -> Option<&DrainReport> {
         self.migration.iter().chain([&self.power]).flatten().next()
     }
 
