@@ -125,7 +125,7 @@ fn hardware_form_keeps_a_concurrent_change_or_shows_the_clash() {
 #[test]
 fn forms_of_jobs_and_permissions_keep_a_concurrent_change_or_show_the_clash() {
     let (fleet, _hosts) = fleet_with_hosts(2);
-    create_vm(&fleet[0], "pve-1", "db", &json!({}));
+    let id = create_vm(&fleet[0], "pve-1", "db", &json!({}));
     for line in [
         "storage add vault type=dir path=/mnt/vault content=backup",
         "guest backup-job add night --storage vault --target tag:none --schedule 02:00",
@@ -159,7 +159,7 @@ fn forms_of_jobs_and_permissions_keep_a_concurrent_change_or_show_the_clash() {
     let form = open("/roles/ops", "set-role").tick("rights", "guest.logs");
     open("/roles/ops", "set-role").set("rights", "guest.audit").save(&fleet, &root, SAVED);
     form.save(&fleet, &root, SAVED);
-    let roles = get("roles");
+    let roles = get("access/roles");
     let role = roles.as_array().unwrap().iter().find(|role| role["name"] == "ops").unwrap();
     assert_eq!(role["rights"], json!(["guest.audit", "guest.logs"]));
 
@@ -177,6 +177,11 @@ fn forms_of_jobs_and_permissions_keep_a_concurrent_change_or_show_the_clash() {
         assert!(root.get(&fleet[0], url).contains(r#"name="was-comment" value="mine""#), "{url}");
     }
 
+    for url in [&format!("/guests/pve-1/libvirt/{id}/replication"), "/backup-schedule"] {
+        assert!(root.get(&fleet[0], url).contains(r#"name="was-"#), "{url}");
+        assert_eq!(root.post(&fleet[0], url, "was-every=5h&every=2h").0, CLASH, "{url}");
+    }
+    assert!(root.get(&fleet[0], "/backup/job").contains("a container is paused"));
     let links = "was=192.0.2.1&links=192.0.2.2&what=set";
     assert_eq!(root.post(&fleet[0], "/links", links).0, CLASH);
 }
@@ -268,6 +273,8 @@ mod browser {
         browser.wait_for_text_within(LATER, "#about-set-user-comment", "changed this to “theirs”");
         browser.click("[data-key=set-user] .primary");
         browser.wait_for_text_within(LATER, "main .facts", "mine");
+        // The refused form has left an error in the console.
+        browser.console_errors();
 
         browser.open_page("/nodes/pve-2/drain");
         browser.wait_for_text("#plan", "is migrated");
