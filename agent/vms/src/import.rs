@@ -108,7 +108,7 @@ impl Vms {
                 let vmid = vms.keep_vmid(&plan.id, vmid, &job).await;
                 let imported = vms.import(&plan.id, inheritance, work).await;
                 if let Ok(vm) = &imported {
-                    vms.record_size(&vm.id, allocation_of(vm), claim).await;
+                    vms.record_size(&vm.id, Some(allocation_of(vm)), claim).await;
                 }
                 drop(vmid);
                 vms.sync_vmids().await;

@@ -4,7 +4,7 @@
 //! until this node's list of guests shows the result.
 
 use futures_util::future::BoxFuture;
-use peerage_access_proto::Privilege;
+use peerage_access_proto::{Allocation, Privilege};
 use peerage_api::ApiError;
 use peerage_guest::vm::replica::ReplicaRequest;
 use peerage_guest::vm::{
@@ -74,7 +74,7 @@ impl Vms {
         context: VmContext,
         plan: &VmDetails,
         user: &str,
-        extras: JobExtras,
+        mut extras: JobExtras,
     ) -> String {
         let (action, privilege) = action_and_privilege(&request);
         let task = vm_task(action, &context.node, &plan.id, &plan.name).by(user);
@@ -86,10 +86,17 @@ impl Vms {
             let preparation = preparation(job.clone());
             let reserving_task = extras.restoration.as_ref().map(|_| job.id().to_owned());
             let vms = self.clone();
-            let work = self.clone().run_job(request, context, extras, user.to_owned(), job);
+            let plan = plan.clone();
+            let user = user.to_owned();
             async move {
                 preparation.await?;
-                let result = work.await;
+                // The guest may have shrunk, and others have taken that share, while an image was copied.
+                if matches!(&request, VmRequest::Change(_, changes) if changes.drive_images().next().is_some()) {
+                    drop(extras.claim.take());
+                    let is_dry_run = false;
+                    extras.claim = vms.admit(&request, &plan, None, is_dry_run).await?;
+                }
+                let result = vms.clone().run_job(request, context, extras, user, job).await;
                 vms.sync_vmids().await;
                 if reserving_task.is_some() {
                     vms.release_reservations(reserving_task).await;
@@ -153,7 +160,16 @@ impl Vms {
         } else if let Some(pool) = pool {
             self.join_pool(&vm.id, pool).await?;
         }
-        self.record_size(&vm.id, allocation_of(&vm), claim).await;
+        let size = match request {
+            VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..) => {
+                Some(Allocation::default())
+            }
+            VmRequest::UndoAdoption(_) => None,
+            _ => Some(allocation_of(&vm)),
+        };
+        if !was_stale {
+            self.record_size(&vm.id, size, claim).await;
+        }
         if !tags.is_empty() {
             self.add_tags(&vm.id, tags).await?;
         }

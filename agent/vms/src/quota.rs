@@ -105,11 +105,15 @@ impl Vms {
         let mut pools = BTreeSet::from_iter(joins);
         if is_new {
             // A guest that is restored as itself after the loss of its host never left its pool.
-            for node in access.pools().nodes_with(engine, uuid) {
-                pools.retain(|pool| access.pools_of(node, engine, uuid).sure != Some(*pool));
+            for node in Vec::from_iter(access.pools().nodes_with(engine, uuid)) {
+                if matches!(request, VmRequest::Backup(_))
+                    && !is_removed(&membership, &plan.id).await
+                {
+                    pools = &pools - &access.charged_pools(node, engine, uuid);
+                }
             }
         } else {
-            pools = access.pools_of(membership.me, engine, uuid).maybe;
+            pools = access.charged_pools(membership.me, engine, uuid);
         }
         pools.retain(|id| access.pools().get(id).is_some_and(|pool| !pool.quota.is_empty()));
         if pools.is_empty() {
@@ -194,7 +198,13 @@ impl Vms {
     }
 
     /// Records the size that a task has left a guest with, and releases its claim in the same commit.
-    pub async fn record_size(&self, id: &VmId, size: Allocation, claim: Option<QuotaClaim>) {
+    /// A removed guest has the size zero, and one that peerage no longer manages has none.
+    pub async fn record_size(
+        &self,
+        id: &VmId,
+        size: Option<Allocation>,
+        claim: Option<QuotaClaim>,
+    ) {
         let vms = self.clone();
         let id = id.clone();
         let is_stale = self.is_stale(&id);
@@ -202,7 +212,7 @@ impl Vms {
             drop(claim);
             lock(&vms.0.quota.measured).remove(&id);
             let counts = !is_stale && is_pooled(&views.access, &id);
-            Edits::from_iter(Allocation::edit(replica, id.as_str(), Some(size)).filter(|_| counts))
+            Edits::from_iter(Allocation::edit(replica, id.as_str(), size).filter(|_| counts))
         });
         if !write.await {
             self.0.quota.has_released.notify_one();
@@ -292,8 +302,12 @@ impl Vms {
                 continue;
             }
             let is_done = match self.measure(&id).await {
-                Ok(size) => self.record_measurement(id.clone(), size).await,
-                Err(error) => error.cause == Some(ErrorCause::UnmanagedVm),
+                Ok(size) => self.record_measurement(id.clone(), Some(size)).await,
+                Err(error) if error.cause == Some(ErrorCause::UnmanagedVm) => {
+                    self.record_measurement(id.clone(), None).await
+                }
+                // A host that has never had a managed guest only lists its VMs.
+                Err(_) => !self.has_run_workers().await,
             };
             if !is_done {
                 failures.push(id);
@@ -303,11 +317,11 @@ impl Vms {
     }
 
     /// Records a size, unless a task has recorded a newer one during the measurement.
-    async fn record_measurement(&self, id: VmId, size: Allocation) -> bool {
+    async fn record_measurement(&self, id: VmId, size: Option<Allocation>) -> bool {
         let vms = self.clone();
         let write = self.write_ledger(move |replica, _| {
             let is_current = lock(&vms.0.quota.measured).contains_key(&id);
-            let edit = Allocation::edit(replica, id.as_str(), Some(size));
+            let edit = Allocation::edit(replica, id.as_str(), size);
             Edits::from_iter(edit.filter(|_| is_current))
         });
         write.await
@@ -320,6 +334,13 @@ enum Check {
     All,
     AllAndStore,
     LowerIds,
+}
+
+/// Returns whether a guest was removed. It stays in its pool until its former hosts have answered.
+async fn is_removed(membership: &Membership, id: &VmId) -> bool {
+    let uuid = id.to_string();
+    let size = membership.replica.read(move |replica| Allocation::recorded(replica, &uuid)).await;
+    matches!(size, Ok(Some(size)) if size == Allocation::default())
 }
 
 fn is_pooled(access: &Access, id: &VmId) -> bool {

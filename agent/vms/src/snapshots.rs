@@ -140,7 +140,7 @@ impl Vms {
             let context = self.settings().await?.context();
             let outcome = self.run(VmRequest::ChangeSnapshots(id, change), context, job).await?;
             let vm = into_vm(outcome)?;
-            self.record_size(&vm.id, allocation_of(&vm), claim).await;
+            self.record_size(&vm.id, Some(allocation_of(&vm)), claim).await;
             vm.running
         } else {
             let operation = GuestOperation::ChangeSnapshots(EngineSnapshot {

@@ -229,7 +229,7 @@ impl Vms {
             }
             _ => {}
         }
-        started.map_err(vm_error)
+        started.map_err(request_error)
     }
 
     /// Runs a worker that nobody can cancel, and requests a recovery if it needs one.
@@ -306,6 +306,9 @@ fn request_error(error: VmError) -> ApiError {
     }
     match error.field.clone() {
         Some(field) => vm_error(error).at(field),
+        None if error.kind == VmErrorKind::NotAllowed => {
+            vm_error(error).caused_by(ErrorCause::NotAllowedOnHost)
+        }
         None => vm_error(error),
     }
 }

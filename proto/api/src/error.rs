@@ -96,6 +96,8 @@ pub enum ErrorCause {
     UnavailableOnNode,
     /// No node has an image, so asking another node would only repeat the search for it.
     ImageOnNoNode,
+    /// The host has no helper, or root does not allow the request there.
+    NotAllowedOnHost,
     /// A cause that a newer version has introduced.
     #[serde(other)]
     Unknown,

@@ -29,7 +29,8 @@ pub enum DeviceCommand {
     },
     /// Name a device of this host, so that guests can have it
     ///
-    /// Run it as root on that host. A disk or network card that the host uses is refused. Give the
+    /// Run it as root on that host. A disk or network card that the host uses is refused, and so
+    /// is a character device that controls the host. Give the
     /// same name to equivalent devices of other hosts, and a stopped VM can move there. See
     /// `peerage guide passthrough`.
     Add(AddArgs),
@@ -142,32 +143,32 @@ async fn update_vms(name: &DeviceName, client: &Client, console: &mut Console) -
         }
     };
     for vm in device.into_iter().flat_map(|device| device.vms) {
-        update_guest(&node, vm, client, console).await?;
+        update_guest(&node, &vm, client, console).await?;
     }
     Ok(())
 }
 
-/// Has a guest's devices resolved again.
+/// Has a guest's devices resolved again. Returns whether that has worked, and otherwise warns.
 async fn update_guest(
     node: &str,
-    vm: DeviceUser,
+    vm: &DeviceUser,
     client: &Client,
     console: &mut Console,
-) -> CliResult {
+) -> Result<bool, CliError> {
     let changes = VmChanges::default();
-    let request = ChangeVm { node: node.to_owned(), uuid: vm.id, changes, dry_run: false };
+    let request = ChangeVm { node: node.to_owned(), uuid: vm.id.clone(), changes, dry_run: false };
     let update = async {
         let task = client.call(&request).await?.task.unwrap_or_default();
         follow_job::<VmResult>(&task, client, console).await
     };
     match update.await {
-        Ok(_) => {}
+        Ok(_) => Ok(true),
         Err(CliError::Failed(error)) => {
             console.warn(format_args!("{} was not updated: {}", vm.name, error.message));
+            Ok(false)
         }
-        Err(error) => return Err(error),
+        Err(error) => Err(error),
     }
-    Ok(())
 }
 
 /// Returns the name of this node, and its device with this name.
@@ -200,17 +201,27 @@ async fn remove_device(
     if let Err(error) = &listed {
         console.warn(format_args!("it is unknown which guests have the device: {}", error.message));
     }
+    let mut keepers = Vec::new();
     let (node, device) = listed.unwrap_or_default();
     for vm in device.into_iter().flat_map(|device| device.vms) {
         // The engine of a container would go on attaching the device.
         if !vm.id.capabilities().has_virtual_hardware {
-            update_guest(&node, vm, client, console).await?;
+            if !update_guest(&node, &vm, client, console).await? {
+                keepers.push(vm.name);
+            }
             continue;
         }
         console.warn(format_args!(
             "{0} does not start again until you run `peerage guest set {0} --remove-device {name}`",
             vm.name
         ));
+    }
+    if !keepers.is_empty() {
+        let keepers = keepers.join(" ");
+        let message =
+            format!("the name is removed, but these containers still have the device: {keepers}");
+        let hint = format!("take it away with `peerage guest set {keepers} --force`");
+        return Err(ApiError::new(ErrorCode::Failed, message).hint(hint).into());
     }
     if console.wants_json() {
         return console.print_json(&json!({"name": name, "changed": true}));

@@ -1,6 +1,6 @@
 //! Checks the device that root wants to name, for `peerage device add`.
 
-use std::os::unix::fs::FileTypeExt as _;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::Path;
 
 use peerage_guest::vm::passthrough::{
@@ -8,8 +8,13 @@ use peerage_guest::vm::passthrough::{
 };
 use peerage_vm::passthrough::Inventory;
 use peerage_vm::{Result, fail};
+use rustix::fs::{major, minor};
 
 use super::sysfs::read_inventory;
+
+/// The classes of character devices that reach the host's disks, firmware, screen or reset.
+const HOST_CLASSES: [&str; 9] =
+    ["bsg", "mtd", "msr", "nvme", "nvme-generic", "raw", "scsi_generic", "vc", "watchdog"];
 
 /// What to write into the allowlist.
 #[derive(Debug)]
@@ -53,20 +58,36 @@ pub fn map_device(
         }
         DeviceSelector::Usb(selector) => map_usb(&inventory, name, selector),
         DeviceSelector::Char(path) => {
-            check_present(root, path)?;
+            if controls_host(root, check_present(root, path)?) {
+                fail!(
+                    Refused,
+                    "{path} would give a container control of the host, or of a disk: if you accept \
+                     that, write `char = \"{path}\"` under [device.{name}] in helper.toml",
+                    path = path.as_str()
+                );
+            }
             Ok(NewMapping { mapping: DeviceMapping::Char(path.clone()), warnings: Vec::new() })
         }
     }
 }
 
-/// Checks that the host whose file system is at `root` has a character device at `path`.
-pub(crate) fn check_present(root: &Path, path: &DevicePath) -> Result<()> {
+/// The fixed numbers are those of devices.txt in Linux's admin guide.
+fn controls_host(root: &Path, device: u64) -> bool {
+    let (major, minor) = (major(device), minor(device));
+    let subsystem = root.join(format!("sys/dev/char/{major}:{minor}/subsystem")).read_link();
+    // The memory, the I/O ports and the kernel's log; the consoles; the watchdog, the CMOS and the
+    // snapshot of the memory.
+    matches!((major, minor), (1, 1 | 2 | 4 | 11) | (4, 0..64) | (5, 0 | 1) | (10, 130 | 144 | 231))
+        || subsystem.is_ok_and(|link| HOST_CLASSES.iter().any(|class| link.ends_with(class)))
+}
+
+/// Returns the number of the character device at `path`, on the host whose file system is at `root`.
+pub(crate) fn check_present(root: &Path, path: &DevicePath) -> Result<u64> {
     let path = path.as_str();
-    let metadata = root.join(path.trim_start_matches('/')).metadata();
-    if !metadata.is_ok_and(|metadata| metadata.file_type().is_char_device()) {
-        fail!(NotFound, "the host has no character device {path}");
+    match root.join(path.trim_start_matches('/')).metadata() {
+        Ok(metadata) if metadata.file_type().is_char_device() => Ok(metadata.rdev()),
+        _ => fail!(NotFound, "the host has no character device {path}"),
     }
-    Ok(())
 }
 
 fn map_pci(
@@ -107,4 +128,31 @@ fn map_usb(inventory: &Inventory, name: &DeviceName, selector: &UsbSelector) -> 
         warnings.push(format!("the device {name} is not plugged in"));
     }
     Ok(NewMapping { mapping: DeviceMapping::Usb(selector.clone()), warnings })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::create_dir_all;
+    use std::os::unix::fs::symlink;
+
+    use rustix::fs::makedev;
+
+    use super::*;
+
+    #[test]
+    fn character_devices_that_control_the_host_are_recognized() {
+        let root = tempfile::tempdir().unwrap();
+        for (number, class) in [("21:0", "scsi_generic"), ("226:128", "drm")] {
+            let device = root.path().join("sys/dev/char").join(number);
+            create_dir_all(&device).unwrap();
+            symlink(format!("../../class/{class}"), device.join("subsystem")).unwrap();
+        }
+        for (major, minor) in [(1, 1), (5, 1), (10, 130), (21, 0)] {
+            assert!(controls_host(root.path(), makedev(major, minor)), "{major}:{minor}");
+        }
+        // A render node, /dev/net/tun, and a serial port.
+        for (major, minor) in [(226, 128), (10, 200), (4, 64)] {
+            assert!(!controls_host(root.path(), makedev(major, minor)), "{major}:{minor}");
+        }
+    }
 }

@@ -233,13 +233,11 @@ impl Access {
             }
             let size = Allocation::recorded(replica, &guest.key)
                 .filter(|_| guest.engine.is_manageable(&guest.key));
-            let pools = self.pools_of(entry.node, guest.engine, &guest.key);
-            for id in pools.maybe {
+            for id in self.charged_pools(entry.node, guest.engine, &guest.key) {
                 let usage = usage.entry(id).or_default();
                 match size {
                     Some(size) => usage.add(size),
-                    // A removed guest can keep its entry for a deny rule, but is never surely in a pool.
-                    None => usage.uncounted += u32::from(pools.sure.is_some()),
+                    None => usage.uncounted += 1,
                 }
             }
         }

@@ -67,6 +67,13 @@ impl Access {
         }
     }
 
+    /// Returns the pools towards whose quotas a guest counts. One that is in a pool only for its deny
+    /// rules counts in none.
+    pub fn charged_pools(&self, node: NodeId, engine: Engine, key: &str) -> BTreeSet<PoolId> {
+        let choices = self.pool_entries_of(node, engine, key).flat_map(|entry| &entry.choices);
+        choices.copied().collect::<Option<_>>().unwrap_or_default()
+    }
+
     /// Returns the edits that put a guest into a pool, or into none. They overwrite each entry that
     /// it has, so that they conflict with any concurrent move, even one on another of its hosts.
     pub fn move_guest_edits(

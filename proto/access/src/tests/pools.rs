@@ -410,11 +410,16 @@ fn guest_counts_once_in_each_of_its_pools_while_one_of_its_hosts_is_a_member() {
     side.link_hosts(second, third);
     assert_eq!(side.cores_of(DEV, &[]), (3, 0));
 
+    // A copy that has only the deny rules of a pool is not in it.
+    side.add_rule(BuiltInRole::VmUser, "/pools/dev", true);
+    side.write_all(Access::of(&side.replica).deny_through_pool_edits(second, &vm(), &[DEV].into()));
+    assert_eq!(side.cores_of(DEV, &[]), (0, 0));
+
     let mut other = split_from(&mut side);
-    side.move_vm(second, None);
+    side.move_vm(second, Some(DEV));
     other.move_vm(third, Some(PROD));
     side.sync_with(&mut other);
-    assert_eq!([DEV, PROD].map(|pool| side.cores_of(pool, &[])), [(0, 0), (3, 0)]);
+    assert_eq!([DEV, PROD].map(|pool| side.cores_of(pool, &[])), [(3, 0), (3, 0)]);
 
     let claims = [Claim { node: third, id: 1, pools: [PROD].into(), growth: size }];
     side.remove_member(second);

@@ -65,7 +65,7 @@ impl Serve<AddPoolGuest> for Agent {
         let is_dry_run = false;
         let claim = self.vms.claim_quota(&id, [pool].into(), size, is_dry_run).await?;
         let moved = self.move_guest(request).await?;
-        self.vms.record_size(&id, size, claim).await;
+        self.vms.record_size(&id, Some(size), claim).await;
         Ok(moved)
     }
 }
@@ -94,7 +94,7 @@ impl Agent {
         let policy = self.sign_in.rights().policy();
         let (Some(pool), _) = request.plan(&policy)? else { return Ok(None) };
         let Ok(uuid) = guest.key.parse::<VmId>() else { return Ok(None) };
-        let before = policy.access.pools_of(*node, guest.engine, &guest.key).maybe;
+        let before = policy.access.charged_pools(*node, guest.engine, &guest.key);
         let has_quota = policy.access.pools().get(&pool).is_some_and(|pool| !pool.quota.is_empty());
         if !has_quota || before.contains(&pool) || !guest.engine.is_manageable(&guest.key) {
             return Ok(None);
@@ -103,7 +103,10 @@ impl Agent {
         let query = GetVm { node: node.to_string(), uuid: uuid.clone() };
         let error = match self.serve(caller, query).await {
             Ok(vm) => return Ok(Some((pool, uuid, allocation_of(&vm)))),
-            Err(error) if error.cause == Some(ErrorCause::UnmanagedVm) => return Ok(None),
+            Err(ApiError {
+                cause: Some(ErrorCause::UnmanagedVm | ErrorCause::NotAllowedOnHost),
+                ..
+            }) => return Ok(None),
             Err(error) => error,
         };
         // The record is kept up to date only while the guest is in a pool.
@@ -167,7 +170,9 @@ impl Move {
             }
         }
 
-        if after.is_none() && !pool.quota.is_empty() {
+        let has_quota =
+            |id: &PoolId| access.pools().get(id).is_some_and(|pool| !pool.quota.is_empty());
+        if before.maybe.iter().any(has_quota) && !after.as_ref().is_some_and(has_quota) {
             authorize_quota_change(policy, &self.caller)?;
         }
         self.authorize_rule_changes(policy, &before, after)?;

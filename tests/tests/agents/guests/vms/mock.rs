@@ -312,8 +312,10 @@ impl HostState {
         if let Some(id) = request["restore"][0]["uuid"].as_str() {
             let mut vm = self.vms[id].clone();
             vm["name"] = request["restore"][1]["name"].clone();
-            if is_job && vm["name"].is_string() {
+            if context["new_id"].is_string() {
                 vm["id"] = context["new_id"].clone();
+            }
+            if is_job && vm["name"].is_string() {
                 self.vms.insert(vm["id"].as_str().unwrap().to_owned(), vm.clone());
             }
             return json!({"vm": vm});

@@ -95,6 +95,14 @@ fn each_way_to_grow_a_full_pool_is_refused_and_shrinking_is_not() {
     finish(&fleet, &format!("POST vms/pve-2/{other}/remove"), &json!({"name": "other"}));
     wait_for_cores([&fleet[0]], 1);
 
+    // A VM on a host that does not allow VMs is only listed, and does not count.
+    let listed = create_vm(&fleet[0], "pve-1", "listed", &json!({}));
+    hosts[0].state().capabilities = Some(Vec::new());
+    let move_in = json!({"node": "pve-1", "engine": "libvirt", "key": listed});
+    send(&fleet, "POST pools/dev/guests", &move_in).unwrap();
+    assert_eq!(fleet[0].client().get("pools/dev").unwrap()["usage"]["uncounted"], 1);
+    hosts[0].state().capabilities = None;
+
     // The guests of a dead node still count.
     send(&fleet, "PATCH pools/dev", &json!({"quota": {"cores": 0, "disk": 1}})).unwrap();
     fleet.kill_agents(&[1]);
@@ -133,6 +141,12 @@ fn one_of_concurrent_requests_gets_the_last_core_and_only_administrators_raise_t
         let (status, page) = ada.post(&fleet[0], &url, &format!("from=pool:dev&{fields}"));
         assert!(status == 403 && page.contains("lift a quota"), "{form}: {status} {page}");
     }
+
+    run(&fleet, "pool add free");
+    run(&fleet, "grant add --to user:ada --role Administrator --path /pools/free");
+    let (_, page) =
+        ada.post(&fleet[0], "/permissions/pool-guest", &format!("from=pool:free&id={guest}"));
+    assert!(page.contains("lift a quota"), "{page}");
 
     let root = WebSession::as_root(&fleet[0]);
     let save = |fields: &str| {
