@@ -43,6 +43,10 @@ const COMMANDS: &[(&str, Destination)] = {
         ("network forward", Section(Page::Firewall)),
         ("guest list", Section(Page::Guests)),
         ("guest backup status", Section(Page::Backup)),
+        (
+            "guest backup-job set",
+            Object(Page::Backup, "/backup/job?job={}", |text| text.lists.edit),
+        ),
         ("guest backup-job", Section(Page::Backup)),
         ("guest replication-job", Section(Page::Replication)),
         ("guest backup list", Below(Page::Backup, "/vms", |text| text.vm_backups.vm_backups)),
@@ -65,7 +69,8 @@ const COMMANDS: &[(&str, Destination)] = {
         ("archive list", Below(Page::Guests, "/import", |text| text.vm_import.import)),
         ("guest set", GuestTab("/hardware", |text| text.vms.hardware)),
         ("guest hardware", GuestTab("/hardware", |text| text.vms.hardware)),
-        ("guest snapshot", GuestTab("/snapshots", |text| text.vm_backups.snapshots)),
+        ("guest snapshot list", GuestTab("/snapshots", |text| text.vm_backups.snapshots)),
+        ("guest snapshot remove", GuestTab("/snapshots", |text| text.vm_backups.snapshots)),
         ("guest clone", GuestTab("/clone", |text| text.vms.clone)),
         ("guest migrate", GuestTab("/migrate", |text| text.migration.migrate)),
         ("image list", Section(Page::Storage)),
@@ -114,12 +119,22 @@ const COMMANDS: &[(&str, Destination)] = {
 const VERBS: [(&str, &str); 4] =
     [("run ", "use "), ("Run ", "Use "), ("runs ", "uses "), ("執行 ", "使用")];
 
+/// The words that stand for an argument that the user has to choose.
+const PLACEHOLDERS: [&str; 11] =
+    ["NAME", "VM", "GUEST", "NODE", "NEW", "DISK", "PATH", "FILE", "JOB", "ID", "COMMAND"];
+
+/// The words of a command that only looks, whose page has the answer whatever the arguments are.
+const QUERIES: [&str; 4] = ["list", "show", "status", "--status"];
+
+/// The words that the page of a command implies.
+const IMPLIED: [&str; 4] = ["add", "set", "--to", "--dry-run"];
+
 /// What a page shows for a command.
 struct Link {
     url: Option<String>,
     text: String,
-    /// Whether it says all that the command does. The name of a list does not.
-    is_exact: bool,
+    /// Whether it leads to the object that the first argument names.
+    covers_name: bool,
 }
 
 /// Returns where a command leads, and its arguments.
@@ -135,7 +150,7 @@ fn find_destination(code: &str) -> Option<(Destination, Vec<&str>)> {
 
 /// Returns whether an argument names something, unlike a flag, `NODE` or `(hidden)`.
 fn is_name(word: &str) -> bool {
-    !word.starts_with(['-', '(']) && !word.bytes().all(|byte| byte.is_ascii_uppercase())
+    !word.starts_with(['-', '(']) && !PLACEHOLDERS.contains(&word)
 }
 
 impl View {
@@ -148,46 +163,63 @@ impl View {
             || (is_order && after.starts_with(" on "))
             || self.cluster_name().is_empty();
         let destination = find_destination(code).filter(|_| !needs_shell);
-        let Some(link) = destination.and_then(|(to, arguments)| self.find_link(to, &arguments))
-        else {
+        let found = destination
+            .and_then(|(to, arguments)| Some((self.find_link(to, &arguments)?, arguments)));
+        let Some((link, arguments)) = found else {
             return html! { (self.render_with_times(prose)) (render_code(code)) };
         };
 
-        let text = capitalize_if(before.is_empty(), link.text);
+        let is_query = code.split(' ').any(|word| QUERIES.contains(&word));
+        let details =
+            if is_query { Some(Vec::new()) } else { self.describe_rest(&link, &arguments) };
+        let text = capitalize_if(before.is_empty() && details.is_some(), link.text);
         let anchor = match link.url {
             Some(url) => html! { a.in-text href=(url) { (text) } },
             None => html! { (text) },
         };
-        // In "run COMMAND", only the command says what to do.
-        if is_order && !link.is_exact {
+        let Some(details) = details else {
             return html! { (self.render_with_times(prose)) code { (code) } " (" (anchor) ")" };
-        }
+        };
         let mut prose = prose.to_owned();
         for (verb, replacement) in VERBS {
             if let Some(start) = prose.strip_suffix(verb) {
                 prose = format!("{start}{replacement}");
             }
         }
-        let values = code.split(' ').filter_map(|word| self.describe_value(word));
         html! {
             (self.render_with_times(&prose)) (anchor)
-            @for value in values { ((self.messages().guest_pages.with_value)(value)) }
+            @for value in details { ((self.messages().guest_pages.with_value)(value)) }
         }
+    }
+
+    /// Returns what the arguments add to a link, or `None` if only the command can say it.
+    fn describe_rest<'a>(&self, link: &Link, arguments: &[&'a str]) -> Option<Vec<&'a str>> {
+        let mut details = Vec::new();
+        for word in arguments.iter().skip(link.covers_name.into()) {
+            if let Some((label, _)) = word.strip_prefix("--").and_then(|flag| self.find_input(flag))
+            {
+                if !link.text.contains(label) {
+                    details.push(label);
+                }
+            } else if !PLACEHOLDERS.contains(word) && !IMPLIED.contains(word) {
+                details.push(self.describe_value(word)?);
+            }
+        }
+        Some(details)
     }
 
     fn find_link(&self, destination: Destination, arguments: &[&str]) -> Option<Link> {
         let messages = self.messages();
         let labels = &messages.guest_pages;
         let name = arguments.first().copied().filter(|word| is_name(word));
+        let covers_name = name.is_some() && matches!(destination, Destination::Object(..));
         let (page, url, text) = match (destination, name) {
             (Destination::Object(page, path, title), Some(name)) => {
                 let url = path.replace("{}", &url_encoded(name, true));
                 (page, url, (labels.page_of)(title(messages), name))
             }
             (Destination::Section(page) | Destination::Object(page, ..), _) => {
-                let text = (labels.page_named)(page.label(self.language));
-                let link = Link { url: Some(page.path().to_owned()), text, is_exact: false };
-                return self.can_open(page).then_some(link);
+                (page, page.path().to_owned(), (labels.page_named)(page.label(self.language)))
             }
             (Destination::Below(page, path, title), _) => {
                 (page, format!("{}{path}", page.path()), (labels.page_named)(title(messages)))
@@ -197,13 +229,17 @@ impl View {
             }
             (Destination::GuestButton(label), _) => {
                 let text = (labels.button_named)(label(messages));
-                return Some(Link { url: self.find_guest_page(name), text, is_exact: true });
+                return Some(Link {
+                    url: self.find_guest_page(name),
+                    text,
+                    covers_name: name.is_some(),
+                });
             }
             (Destination::GuestTab(path, title), _) => {
                 return Some(self.link_to_guest(name, path, title(messages), arguments));
             }
         };
-        self.can_open(page).then_some(Link { url: Some(url), text, is_exact: true })
+        self.can_open(page).then_some(Link { url: Some(url), text, covers_name })
     }
 
     fn link_to_guest(
@@ -214,9 +250,7 @@ impl View {
         arguments: &[&str],
     ) -> Link {
         let labels = &self.messages().guest_pages;
-        let is_hardware = path == "/hardware";
-        let form = if is_hardware { self.find_form(arguments) } else { None };
-        let is_exact = form.is_some() || !is_hardware;
+        let form = if path == "/hardware" { self.find_form(arguments) } else { None };
         let (title, path) = form.unwrap_or((title, path.to_owned()));
         let url = self.find_guest_page(name).map(|page| page + &path);
         let text = match name {
@@ -224,7 +258,7 @@ impl View {
             None if url.is_some() => (labels.page_named)(title),
             None => (labels.tab_named)(title),
         };
-        Link { url, text, is_exact }
+        Link { url, text, covers_name: name.is_some() }
     }
 
     /// Returns the title and the path of the form for the first flag of `guest set`.
@@ -242,7 +276,12 @@ impl View {
     /// Returns the URL of the guest `NAME` or `NODE/NAME`, or without a name, of this page's guest.
     fn find_guest_page(&self, name: Option<&str>) -> Option<String> {
         let current = self.guest_context.get().map(|context| context.url.clone());
-        let Some(name) = name else { return current };
+        let Some(name) = name else {
+            // A placeholder could also be the name of another guest.
+            let is_ambiguous =
+                self.known_guests().any(|guest| PLACEHOLDERS.contains(&guest.name.as_str()));
+            return current.filter(|_| !is_ambiguous);
+        };
         let named = self.known_guests().filter(|guest| is_named(guest, name));
         let mut urls = Vec::from_iter(named.map(guest_url));
         if urls.len() == 1 { urls.pop() } else { current.filter(|url| urls.contains(url)) }

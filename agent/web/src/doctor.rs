@@ -39,8 +39,11 @@ pub(super) async fn show_findings(view: View) -> Response {
         Some(name) => vec![try_page!(view, view.find_node(name))],
         None => nodes.iter().copied().filter(|node| node.state == MemberState::Alive).collect(),
     };
-    let left_out = checked.split_off(checked.len().min(NODES_MAX));
-    let left_out = Vec::from_iter(left_out.iter().map(|node| node.name.as_str()));
+    checked.truncate(NODES_MAX);
+    let left_out = nodes
+        .iter()
+        .filter(|node| chosen.is_none() && checked.iter().all(|other| other.id != node.id));
+    let left_out = Vec::from_iter(left_out.map(|node| node.name.as_str()));
 
     let node_checks = Vec::from_iter(checked.iter().map(|node| check_node(&view, node)));
     let (of_cluster, of_nodes) = tokio::join!(check_cluster(&view), join_all(node_checks));
@@ -122,7 +125,12 @@ async fn check_cluster(view: &View) -> Vec<Finding> {
         failover,
         impacts,
     };
-    diagnosis::check_cluster(answers, now_ms)
+    let mut findings = diagnosis::check_cluster(answers, now_ms);
+    // Whoever sees only a part of the cluster cannot be told that all of it is well.
+    if !view.is_allowed(CheckNode::PRIVILEGE.on(Resource::Root)) {
+        findings.retain(|finding| finding.level != Level::Ok);
+    }
+    findings
 }
 
 /// Renders findings, each with the node or the cluster that it is about.

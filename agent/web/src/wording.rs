@@ -124,21 +124,21 @@ impl View {
         result + text
     }
 
-    /// Replaces the IDs of the guests and nodes that the user may see with their names. An ID stays in
-    /// the path of a file, and where the text is about the UUID itself.
+    /// Replaces the IDs of the guests and nodes that the user may see with their names: as a word, in
+    /// `NODE/ID`, and in the path of a permission, which takes the name too. An ID stays in the path of
+    /// a file, and where the text is about the UUID itself.
     pub(super) fn with_names(&self, text: &str) -> String {
         let mut result = String::new();
-        for word in text.split_inclusive(' ') {
-            let is_file = word.matches('/').count() > 2 && !word.contains("/nodes/");
-            let mut named = word.to_owned();
-            if !is_file && !result.ends_with("UUID ") {
-                for id in word.split(|c: char| !c.is_ascii_hexdigit() && c != '-') {
-                    if let Some(name) = self.find_name(id) {
-                        named = named.replace(id, name);
-                    }
-                }
+        for piece in text.split_inclusive(|c: char| !c.is_ascii_graphic()) {
+            let word =
+                piece.trim_matches(|c: char| !c.is_ascii_graphic() || "(),.:;\"".contains(c));
+            let (parent, id) = word.rsplit_once('/').unwrap_or(("", word));
+            let is_object = parent.starts_with("/nodes")
+                || !(parent.contains('/') || piece.starts_with(['/', '.']));
+            match self.find_name(id).filter(|_| is_object && !result.ends_with("UUID ")) {
+                Some(name) => result += &piece.replace(id, name),
+                None => result += piece,
             }
-            result += &named;
         }
         result
     }

@@ -106,7 +106,7 @@ const VERBS: &[Label] = &[
     ("rename", "rename", "重新命名"),
     ("request", "request renewal", "要求更新"),
     ("reset", "reset", "重設"),
-    ("reset-totp", "remove second factor", "移除雙重驗證"),
+    ("remove-totp", "remove second factor", "移除雙重驗證"),
     ("resolve", "resolve conflict", "解決衝突"),
     ("replicate", "set replication", "設定複寫"),
     ("resolve-migration", "resolve migration", "處理遷移"),

@@ -47,7 +47,7 @@ impl Operation for SetTotp {
 
     fn task(&self) -> Option<TaskSpec<'_>> {
         if self.off {
-            return Some(TaskSpec::new("user.reset-totp"));
+            return Some(TaskSpec::new("user.remove-totp"));
         }
         // Without a key, the request only proposes one, and changes nothing.
         Self::TASK.spec().filter(|_| self.key.is_some())

@@ -72,7 +72,7 @@ pub fn not_checked(what: &str, error: &ApiError) -> Finding {
     Finding::warning(
         "skipped",
         format!("{what} could not be checked: {}", error.message),
-        error.hint.as_deref().unwrap_or("run this again as root, when all nodes answer"),
+        error.hint.as_deref().unwrap_or("check again as an administrator, when all nodes answer"),
     )
 }
 

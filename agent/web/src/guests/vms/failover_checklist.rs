@@ -19,6 +19,10 @@ use crate::widgets::setup::render_command;
 /// The maximum age of the replica in the dry run, whose verdict does not depend on it.
 const EXAMPLE_AGE_S: u32 = 300;
 
+/// The errors of a dry run that say nothing about the VM.
+const NO_VERDICT: [ErrorCode; 3] =
+    [ErrorCode::NodeUnreachable, ErrorCode::Busy, ErrorCode::Unknown];
+
 /// Whether a condition is met.
 enum Verdict {
     Met,
@@ -96,10 +100,8 @@ fn check_nodes(
         @for node in &nodes {
             p { (node.name) ": " (view.render_message(node.problem.as_deref().unwrap_or_default())) }
         }
-        @if nodes.is_empty() {
-            p { (view.messages().failover.allow_how) }
-            (render_command(view, element_id, "peerage helper allow failover"))
-        }
+        p { (view.messages().failover.allow_how) }
+        (render_command(view, element_id, "peerage helper allow failover"))
     })
 }
 
@@ -179,7 +181,7 @@ async fn ask_node(VmView { view, guest, vm }: &VmView, is_shared: Option<bool>) 
         ChangeVm { node: guest.node_id.clone(), uuid: vm.id.clone(), changes, dry_run: true };
     match view.call(request).await {
         Ok(_) => Verdict::Met,
-        Err(error) if error.code == ErrorCode::NodeUnreachable => Verdict::Unknown,
+        Err(error) if NO_VERDICT.contains(&error.code) => Verdict::Unknown,
         Err(error) => Verdict::Missing(html! {
             p { (view.render_message(&error.message)) }
             @if let Some(hint) = &error.hint { p { (view.render_message(hint)) } }

@@ -6,7 +6,7 @@ use peerage_tests::clients::https::WebSession;
 use peerage_tests::wait::{LATER, until};
 use serde_json::json;
 
-use super::first_day::between;
+use super::first_day::{between, sign_in_with_role};
 use super::{create_vm, fleet_with_hosts, run, wait_for_end};
 
 /// Links that lead to manuals or files, or that open a session.
@@ -119,6 +119,7 @@ fn advice_names_the_inputs_and_links_to_the_forms() {
     until("it is listed", LATER, || get("/guests"), |page| page.contains(&db));
 
     let protection = format!("{db}/hardware/protection");
+    let about_files: &str = format!("nas1/{db}/disk0 /mnt/{db} .peerage/{db}.use").leak();
     for (message, shown, link) in [
         ("the VM's UUID is in use: add --new-uuid", "use “New UUID”.", ""),
         ("web has no failover: add --failover true", "use “Failover” (On).", ""),
@@ -134,6 +135,16 @@ fn advice_names_the_inputs_and_links_to_the_forms() {
             "/hardware/move-disk?device=disk0",
         ),
         ("run `peerage node remove pve-9`", "Use the Remove page of pve-9", "/remove?node=pve-9"),
+        // A name in capitals is no placeholder for this page's guest.
+        ("run `peerage guest remove NAS`", "Use the Remove page of NAS", ""),
+        // A link alone would not say what to do.
+        (
+            "delete it with `peerage guest replicate web --discard NODE`",
+            "peerage guest replicate web --discard NODE (the Replication page of web)",
+            "/replication",
+        ),
+        ("end it with `peerage grant remove 1234abcd`", "remove 1234abcd (the", "/permissions"),
+        (about_files, about_files, ""),
         // No page does these.
         ("run `peerage guest recover` as root on pve-2", "Run peerage guest recover as root", ""),
         ("remove it with `peerage guest remove --keep-disks`", "guest remove --keep-disks", ""),
@@ -172,4 +183,16 @@ fn failover_form_lists_all_that_is_missing() {
     // Only the nodes are not ready.
     let list = checklist_of("shared", json!({"disks": [{"storage": "share"}]}));
     assert_eq!(states(&list), ["Missing", "Ready", "Ready", "Ready", "Missing"], "{list}");
+}
+
+#[test]
+fn doctor_calls_the_cluster_well_only_to_those_who_see_all_of_it() {
+    let (fleet, _hosts) = fleet_with_hosts(1);
+    let ada = sign_in_with_role(&fleet, "ada", "Auditor", "/nodes/pve-1");
+    let bob = sign_in_with_role(&fleet, "bob", "Auditor", "/");
+    for (session, sees_all) in [(ada, false), (bob, true)] {
+        let page = session.get(&fleet[0], "/doctor");
+        let passed = between(&page, r#"id="passed""#, "</section>");
+        assert_eq!(passed.contains("All members are online"), sees_all, "{passed}");
+    }
 }

@@ -46,7 +46,7 @@ fn doctor_summaries_and_a_reset_of_totp_work_by_clicking() {
     browser.wait_for_text("h1", "Reset the second factor of ada");
     browser.click("button.danger");
     browser.wait_for_text("#second-factor", "TOTP is not enabled");
-    browser.open_page("/tasks?action=user.reset-totp");
+    browser.open_page("/tasks?action=user.remove-totp");
     browser.wait_for_text("#tasks tbody", "ada");
 
     browser.switch_user("ada", PASSWORD);
