@@ -41,6 +41,7 @@ const FLAGS: &[(&str, Label, &str)] = &[
     ("new-macs", |text| text.vm_import.new_macs, ""),
     ("new-uuid", |text| text.vm_import.new_uuid, ""),
     ("no-freeze", |text| text.vm_backups.no_freeze, ""),
+    ("on", |text| text.updates.nodes, ""),
     ("onboot", |text| text.vms.onboot, "/hardware/onboot"),
     ("owner-is-off", |text| text.vm_backups.owner_is_off, ""),
     ("pool", |text| text.pools.pool, ""),

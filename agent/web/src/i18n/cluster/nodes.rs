@@ -28,9 +28,9 @@ texts! {
         with_former: "Include nodes that left or were removed", "包含已離開或已移除的節點";
         remove_selected: "Remove…", "移除…";
         remove_why:
-            "Remove is for nodes that are permanently gone. If the host is still running, run \
-             `peerage leave` there.",
-            "移除只適用於不會再恢復的節點。若主機仍在運作，請在該主機執行 `peerage leave`。";
+            "Remove is for nodes that are permanently gone. If the host is still running, \
+             leave the cluster in its own web UI.",
+            "移除只適用於不會再恢復的節點。若主機仍在運作，請在該主機自己的頁面離開叢集。";
         rename: "Rename…", "重新命名…";
         remove(&str): |node| format!("Remove {node}"), |node| format!("移除 {node}");
         remove_ask(&str): |node| format!("Remove {node}…"), |node| format!("移除 {node}…");

@@ -9,8 +9,9 @@ use serde_json::json;
 use super::first_day::{between, sign_in_with_role};
 use super::{create_vm, fleet_with_hosts, run, wait_for_end};
 
-/// Links that lead to manuals or files, or that open a session.
-const NOT_FOLLOWED: [&str; 6] = ["/guide", "/api", "/assets", ".crt", "/console", "/shell"];
+/// Links that lead to manuals, logs or files, or that open a session.
+const NOT_FOLLOWED: [&str; 9] =
+    ["/logs", "/audit", "/sign-in", "/guide", "/api", "/assets", ".crt", "/console", "/shell"];
 
 /// The commands that run as root on a host, or while there is no cluster.
 const HOST_COMMANDS: [&str; 5] = ["helper ", "setup", "device add", "restore FILE", "cert import"];
