@@ -1,6 +1,6 @@
 //! Applies the affinity rules to the guests that the nodes list, and reports the broken ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use peerage_api::target::{Key, PoolReading, Subject, Target};
@@ -8,7 +8,7 @@ use peerage_api::{ApiError, ErrorCause, ErrorCode};
 use peerage_guest::vm::{TEMPLATE_STATUS, VmId};
 use peerage_guests::NodeGuests;
 use peerage_inventory::affinity::{AffinityKind, AffinityRule, Breach, Placement};
-use peerage_inventory::{Engine, Guest, GuestKey, Load};
+use peerage_inventory::{Engine, Guest, GuestKey, Load, vm_index};
 use peerage_node::membership::Membership;
 use peerage_node::replica::Views;
 use peerage_types::id::{NodeId, PoolId};
@@ -82,10 +82,17 @@ pub struct GuestMap {
     /// The lists of the nodes, as far as they are known.
     pub lists: BTreeMap<NodeId, NodeGuests>,
     filters: Vec<Option<Target>>,
+    /// The numbers of the guests that `locate` has added, by key.
+    unlisted: BTreeMap<String, usize>,
 }
 
 impl GuestMap {
-    pub(crate) fn new(membership: &Membership, lists: BTreeMap<NodeId, NodeGuests>) -> Self {
+    pub(crate) async fn new(membership: &Membership, lists: BTreeMap<NodeId, NodeGuests>) -> Self {
+        let nodes = Vec::from_iter(lists.keys().copied());
+        let stale = membership.replica.read(move |replica| {
+            Vec::from_iter(nodes.into_iter().map(|node| vm_index::stale_on(replica, node)))
+        });
+        let mut stale = stale.await.unwrap_or_default().into_iter();
         let views = membership.replica.views().borrow().clone();
         let mut map = Self::default();
         for (name, mut rule) in views.labels.affinity_rules().clone() {
@@ -95,11 +102,14 @@ impl GuestMap {
         }
         map.placement = Placement::new(map.rules.clone());
 
-        // Several nodes list a guest that is migrating or was recovered. Its live copy comes first.
+        // Several nodes list a guest that was recovered, and only its live copy counts. A migrating
+        // guest occupies both of its nodes.
         let alive = membership.members.alive();
         let is_up = |node: &NodeId| *node == membership.me || alive.contains(node);
         for (node, list) in &lists {
-            for (index, guest) in list.inventory.guests.iter().enumerate() {
+            let stale: BTreeSet<String> = stale.next().unwrap_or_default();
+            let guests = list.inventory.guests.iter().enumerate();
+            for (index, guest) in guests.filter(|(_, guest)| !stale.contains(&guest.id)) {
                 let load = list.loads.get(index).copied().unwrap_or_default();
                 map.guests.push((*node, guest.clone(), load));
             }
@@ -108,7 +118,7 @@ impl GuestMap {
             (guest.full_key(), !is_up(node), guest.state.is_off(), guest.state)
         });
         map.guests.dedup_by(|(_, copy, _), (_, guest, _)| {
-            guest.is_manageable() && guest.full_key() == copy.full_key()
+            guest.is_manageable() && guest.full_key() == copy.full_key() && !copy.is_migrating()
         });
 
         for (node, guest, _) in &map.guests {
@@ -138,14 +148,25 @@ impl GuestMap {
         let mut listed = self.guests.iter();
         let found =
             listed.position(|(_, guest, _)| guest.is_manageable() && guest.id == traits.key);
-        found.unwrap_or_else(|| self.placement.add(None, self.select(traits)))
+        if let Some(guest) = found.or(self.unlisted.get(&traits.key).copied()) {
+            return guest;
+        }
+        let guest = self.placement.add(None, self.select(traits));
+        if !traits.key.is_empty() {
+            self.unlisted.insert(traits.key.clone(), guest);
+        }
+        guest
     }
 
-    /// Takes the node of each guest of `node` away, since they are all about to leave it.
-    pub(crate) fn vacate(&mut self, node: NodeId) {
-        for (guest, _) in self.guests.iter().enumerate().filter(|(_, (host, ..))| *host == node) {
-            self.placement.place(guest, None);
+    /// Returns the placement after those guests of `node` have left it for which `leaves` holds.
+    pub(crate) fn vacated(&self, node: NodeId, leaves: impl Fn(&Guest) -> bool) -> Placement {
+        let mut placement = self.placement.clone();
+        for (number, (host, guest, _)) in self.guests.iter().enumerate() {
+            if *host == node && leaves(guest) {
+                placement.place(number, None);
+            }
         }
+        placement
     }
 
     fn select(&self, traits: &GuestTraits) -> Vec<usize> {
@@ -179,7 +200,7 @@ impl Vms {
     pub async fn map_all_guests(&self) -> GuestMap {
         let Some(membership) = self.0.node.membership() else { return GuestMap::default() };
         let nodes = Vec::from_iter(membership.roster().current().map(|member| member.id));
-        GuestMap::new(&membership, self.0.guests.fetch_guests(&nodes).await)
+        GuestMap::new(&membership, self.0.guests.fetch_guests(&nodes).await).await
     }
 
     /// Like [`map_all_guests`](Self::map_all_guests), but empty and free in a cluster without rules.
@@ -210,6 +231,7 @@ impl Vms {
     ) -> Result<Option<String>, ApiError> {
         let Some(membership) = self.0.node.membership() else { return Ok(None) };
         let mut map = self.map_guests().await;
+        self.place_migrating_guests(&mut map);
         let guest = map.locate(traits);
         let name = membership.roster().name_of(&node);
         map.placement.breach(guest, node).map(|breach| judge(breach, &name)).transpose()
@@ -232,7 +254,7 @@ impl Vms {
         let membership = self.0.node.membership().filter(|_| self.has_affinity_rules());
         let Some(membership) = membership else { return false };
         // Watching the other nodes causes traffic, and only guests that belong together need it.
-        let mut map = GuestMap::new(&membership, self.0.guests.cached_guests(&[]));
+        let mut map = GuestMap::new(&membership, self.0.guests.cached_guests(&[])).await;
         if map.rules.iter().enumerate().any(|(number, (_, rule))| {
             rule.kind == AffinityKind::Together && !map.placement.members(number).is_empty()
         }) {
@@ -242,5 +264,33 @@ impl Vms {
             map.placement.node_of(guest) == Some(membership.me)
                 && map.placement.broken_rule(guest).is_some()
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unlisted_guest_is_added_once_and_does_not_conflict_with_itself() {
+        let guests = "name:db-*".to_owned();
+        let filters = vec![Target::of_guests(&guests).ok()];
+        let kind = AffinityKind::Apart;
+        let rule = AffinityRule { kind, guests, nodes: Vec::new(), required: true };
+        let placement = Placement::new([("db".to_owned(), rule)]);
+        let mut map = GuestMap { placement, filters, ..GuestMap::default() };
+        let [first, second] = ["db-1", "db-2"].map(|name| GuestTraits {
+            key: name.to_owned(),
+            name: name.to_owned(),
+            ..GuestTraits::default()
+        });
+
+        let node = NodeId([1; 32]);
+        let arriving = map.locate(&first);
+        map.placement.place(arriving, Some(node));
+        assert_eq!(map.locate(&first), arriving);
+        assert_eq!(map.placement.forbidding_rule(arriving, node), None);
+        let other = map.locate(&second);
+        assert_eq!(map.placement.forbidding_rule(other, node).as_deref(), Some("db"));
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use peerage_backups::jobs::retarget_edits;
 use peerage_backups::lineage::FormerMember;
 use peerage_crdt::{Document, Edit, Path, Replica};
-use peerage_inventory::affinity::AffinityRule;
+use peerage_inventory::affinity::{self, AffinityRule};
 use peerage_inventory::{TAG_RECORDS, VM_HOST_RECORDS, vm_index};
 use peerage_network::PortForward;
 use peerage_settings::{map_node_refs, system_record};
@@ -44,11 +44,12 @@ fn tags_path(node: NodeId) -> Path {
     system_record::path(&format!("{TAG_RECORDS}{node}"))
 }
 
-/// Returns the edits that restore the tags, the hosts of each VM and the index of VMs from a backup.
+/// Returns the edits that restore the tags, the affinity rules, the hosts of each VM and the index of
+/// VMs from a backup.
 ///
 /// The records keep the old IDs, until [`takeover_edits`] passes them on.
 pub fn restore_edits(backup: &Replica) -> Vec<(Path, Edit)> {
-    let prefixes = [TAG_RECORDS, VM_HOST_RECORDS, vm_index::NODES];
+    let prefixes = [TAG_RECORDS, VM_HOST_RECORDS, vm_index::NODES, affinity::ROOT];
     let documents = prefixes.into_iter().flat_map(|prefix| backup.documents(prefix));
     documents.filter_map(|(path, document)| Some((path.clone(), copy_edit(document)?))).collect()
 }

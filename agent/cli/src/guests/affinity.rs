@@ -1,5 +1,7 @@
 //! `peerage affinity`, which manages the affinity rules, and `peerage guest balance`.
 
+use std::num::NonZeroU32;
+
 use clap::{ArgGroup, Args, Subcommand};
 use peerage_api::guests::affinity::{
     AddAffinityRule, AffinityKind, AffinityOptions, AffinityState, AffinityStatus, BalancePlan,
@@ -166,8 +168,8 @@ pub struct BalanceArgs {
     #[arg(long)]
     apply: bool,
     /// How many percentage points a node may be from the cluster's average [default: 10]
-    #[arg(long, value_name = "POINTS", value_parser = clap::value_parser!(u8).range(..=100))]
-    tolerance: Option<u8>,
+    #[arg(long, value_name = "POINTS")]
+    tolerance: Option<NonZeroU32>,
     /// Also move running containers, which restarts them
     #[arg(long)]
     containers: bool,

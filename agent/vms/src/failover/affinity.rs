@@ -39,7 +39,8 @@ pub(super) async fn plan_takeovers(
 
     // A lease names its owner before that node lists the VM.
     let nodes = Vec::from_iter(membership.roster().current().map(|member| member.id));
-    let mut map = GuestMap::new(membership, vms.0.guests.cached_guests(&nodes));
+    let mut map = GuestMap::new(membership, vms.0.guests.cached_guests(&nodes)).await;
+    vms.place_migrating_guests(&mut map);
     let mut orphans = Vec::new();
     for (storage, report) in reports {
         for vm in &mut report.vms {
@@ -108,11 +109,10 @@ fn is_orphan(vm: &LeaseReport, alive: &BTreeSet<NodeId>) -> bool {
 
 impl Vms {
     /// Returns why a rule would keep this node from taking a VM over, if its owner failed now.
-    pub fn affinity_obstacle(&self, map: &GuestMap, vm: &LeaseReport) -> Option<String> {
-        let mut map = map.clone();
-        map.vacate(vm.node_id.parse().ok()?);
+    pub fn affinity_obstacle(&self, map: &mut GuestMap, vm: &LeaseReport) -> Option<String> {
         let guest = map.locate(&self.traits_of(&vm.id, &vm.name, &vm.node_id));
-        let rule = map.placement.forbidding_rule(guest, self.0.node.id())?;
+        let owner = vm.node_id.parse().ok().filter(|_| map.placement.has_rules(guest))?;
+        let rule = map.vacated(owner, |_| true).forbidding_rule(guest, self.0.node.id())?;
         Some(forbidden_node_error(&rule, &self.0.node.name()).message)
     }
 }

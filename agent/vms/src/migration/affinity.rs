@@ -1,35 +1,80 @@
 //! Applies the affinity rules to the migrations of this node's guests.
 
-use peerage_api::guests::migration::CheckKind;
-use peerage_guest::vm::MigrationCheck;
+use std::sync::Arc;
+
+use peerage_guest::vm::{MigrationPhase, VmError, VmErrorKind};
 use peerage_inventory::GuestKey;
 use peerage_inventory::affinity::Placement;
+use peerage_node::membership::Membership;
 use peerage_types::id::NodeId;
 
-use super::outgoing::MigrationOrder;
 use crate::Vms;
-use crate::affinity::judge;
+use crate::affinity::{GuestMap, GuestTraits, forbidden_node_error};
+use crate::identity::guest_key;
 
 /// How a migration treats the affinity rules.
 #[derive(Debug, Clone)]
 pub enum AffinityMode {
     /// The guest moves alone.
     Obey,
-    /// All guests leave this node. These already have their targets.
+    /// All guests that run leave this node. These already have their targets.
     Drain(Vec<(GuestKey, NodeId)>),
     /// The rules were checked before, or an administrator overrides them.
     Ignore,
 }
 
 impl Vms {
-    /// Returns the placement in which an order is judged, with the number of its guest.
-    pub(super) async fn placement_for(&self, order: &MigrationOrder) -> Option<(Placement, usize)> {
+    /// Puts the guests that this node is sending or receiving on their targets.
+    pub(crate) fn place_migrating_guests(&self, map: &mut GuestMap) {
+        let me = self.0.node.id();
+        for entry in self.0.migrations.entries.borrow().values() {
+            if entry.state.phase == MigrationPhase::Sending
+                && let Some(guest) = map.find(&guest_key(&entry.state.vm), me)
+            {
+                map.placement.place(guest, entry.state.peer.parse().ok());
+            }
+        }
+        for traits in self.0.migrations.admitted.borrow().iter().filter_map(|weak| weak.upgrade()) {
+            let guest = map.locate(&traits);
+            map.placement.place(guest, Some(me));
+        }
+    }
+
+    /// Checks the required rules for an incoming guest, which occupies this node while the result lives.
+    /// Only the target knows of all migrations to it.
+    pub(super) async fn admit_arrival(
+        &self,
+        membership: &Membership,
+        traits: GuestTraits,
+    ) -> Result<Arc<GuestTraits>, VmError> {
+        let mut map = GuestMap::new(membership, self.0.guests.cached_guests(&[])).await;
+        // The guest is entered before the check, so of two concurrent arrivals one sees the other.
+        let traits = Arc::new(traits);
+        self.0.migrations.admitted.send_modify(|admitted| {
+            admitted.retain(|other| other.strong_count() > 0);
+            admitted.push(Arc::downgrade(&traits));
+        });
+        self.place_migrating_guests(&mut map);
+        let guest = map.locate(&traits);
+        match map.placement.forbidding_rule(guest, membership.me) {
+            Some(rule) => Err(VmErrorKind::Refused
+                .error(forbidden_node_error(&rule, &self.0.node.name()).message)),
+            None => Ok(traits),
+        }
+    }
+
+    /// Returns the placement in which a guest of this node is judged, with its number.
+    pub(super) async fn placement_for(
+        &self,
+        key: &GuestKey,
+        mode: &AffinityMode,
+    ) -> Option<(Placement, usize)> {
         let me = self.0.node.id();
         let mut map = self.map_guests().await;
-        match &order.affinity {
+        match mode {
             AffinityMode::Obey => {}
             AffinityMode::Drain(planned) => {
-                map.vacate(me);
+                map.placement = map.vacated(me, |guest| !guest.state.is_off());
                 for (key, target) in planned {
                     if let Some(guest) = map.find(key, me) {
                         map.placement.place(guest, Some(*target));
@@ -38,21 +83,9 @@ impl Vms {
             }
             AffinityMode::Ignore => return None,
         }
-        let guest = map.find(&order.guest.full_key(), me)?;
+        self.place_migrating_guests(&mut map);
+        let guest = map.find(key, me)?;
         Some((map.placement, guest))
-    }
-
-    /// Returns the failed check or the warning, if the guest would break a rule on its `target`.
-    pub(super) async fn check_order_affinity(
-        &self,
-        order: &MigrationOrder,
-        target: &str,
-    ) -> Option<MigrationCheck> {
-        let (placement, guest) = self.placement_for(order).await?;
-        Some(match judge(placement.breach(guest, order.target)?, target) {
-            Ok(warning) => CheckKind::Affinity.warning(warning),
-            Err(refusal) => CheckKind::Affinity.failed(refusal.message),
-        })
     }
 
     /// Returns, for each guest that could come back from its host, the rule that keeps it there.

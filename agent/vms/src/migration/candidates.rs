@@ -69,7 +69,7 @@ impl Vms {
             membership.replica.read(move |replica| vm_index::replica_nodes_of(replica, &uuid));
         let replicas = replicas.await.unwrap_or_default();
 
-        let placement = self.placement_for(order).await;
+        let placement = self.placement_for(&order.guest.full_key(), &order.affinity).await;
         let mut nodes = Vec::new();
         for node in roster.others(membership.me).filter(permitted) {
             let name = roster.name_of(&node);

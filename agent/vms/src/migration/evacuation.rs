@@ -84,7 +84,8 @@ impl Migrator for WeakVms {
         is_stopped: StopCheck<'_>,
     ) -> Result<(), ApiError> {
         let vms = self.upgrade()?;
-        let order = vms.default_order(guest.clone(), target).await?;
+        let mut order = vms.default_order(guest.clone(), target).await?;
+        order.affinity = AffinityMode::Drain(Vec::new());
         let job = vms.start_migration(order, by);
         // Each timeout means that the job is still running.
         while timeout(STOP_INTERVAL, job.clone().wait()).await.is_err() {

@@ -77,7 +77,20 @@ impl Vms {
         let control = Control::new(bulk, send, recv);
 
         match request {
-            Request::Migrate { vm, is_dry_run, history } => {
+            Request::Migrate { vm, is_dry_run, history, ruled_name } => {
+                let mut _admission = None;
+                if let Some(name) = ruled_name.filter(|_| self.has_affinity_rules()) {
+                    match self
+                        .admit_arrival(&membership, self.traits_of(&vm, &name, &peer.to_string()))
+                        .await
+                    {
+                        Ok(admission) => _admission = Some(admission),
+                        Err(error) => {
+                            control.finish(&Frame::Ended(Some(error))).await;
+                            return Some(());
+                        }
+                    }
+                }
                 self.receive_vm(&membership, control, &vm, is_dry_run, history).await
             }
             Request::Settle { id, phase } => {

@@ -23,6 +23,7 @@ use tokio::time::{Instant, timeout};
 use super::affinity::AffinityMode;
 use super::tracker::check_not_drained;
 use crate::Vms;
+use crate::affinity::judge;
 use crate::job::guest_task;
 use crate::worker::failed;
 
@@ -190,7 +191,7 @@ impl Vms {
             return CheckKind::State.failed(why).into();
         }
 
-        let breach = self.check_order_affinity(order, &target_name).await;
+        let breach = self.check_rules(order, &target_name).await;
         if let (Some(job), Some(check)) = (job, &breach) {
             if check.result == CheckResult::Failed {
                 return check.clone().into();
@@ -222,6 +223,16 @@ impl Vms {
             checks.checks.push(CheckKind::State.warning(message));
         }
         checks
+    }
+
+    /// Returns the failed check or the warning, if the guest would break a rule on its `target`.
+    async fn check_rules(&self, order: &MigrationOrder, target: &str) -> Option<MigrationCheck> {
+        let (placement, guest) =
+            self.placement_for(&order.guest.full_key(), &order.affinity).await?;
+        Some(match judge(placement.breach(guest, order.target)?, target) {
+            Ok(warning) => CheckKind::Affinity.warning(warning),
+            Err(refusal) => CheckKind::Affinity.failed(refusal.message),
+        })
     }
 
     /// Has Proxmox VE or Incus make its checks. With a job, reports their warnings and migrates.

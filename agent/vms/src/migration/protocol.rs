@@ -35,7 +35,14 @@ const CONTROL_PRIORITY: i32 = 1;
 #[serde(rename_all = "snake_case")]
 pub(super) enum Request {
     /// Begins a migration to the receiver. [`Frame`]s follow in both directions.
-    Migrate { vm: VmId, is_dry_run: bool, history: VmHistory },
+    Migrate {
+        vm: VmId,
+        is_dry_run: bool,
+        history: VmHistory,
+        /// The guest's name, if the receiver is to check the affinity rules.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        ruled_name: Option<String>,
+    },
     /// Reports the sender's phase in an interrupted migration. The response is a [`Report`].
     Settle { id: MigrationId, phase: Option<MigrationPhase> },
     /// Asks the receiver to migrate a guest to the sender. The response is a [`Returned`].

@@ -66,7 +66,9 @@ impl Vms {
             history = self.export_vm_history(vm);
         }
 
-        let request = Request::Migrate { vm: vm.clone(), is_dry_run, history };
+        let is_ruled = !is_dry_run && !matches!(order.affinity, super::AffinityMode::Ignore);
+        let ruled_name = is_ruled.then(|| order.guest.name.clone());
+        let request = Request::Migrate { vm: vm.clone(), is_dry_run, history, ruled_name };
         let control =
             connect(membership, order.target, settings.migration.network, &request).await?;
         let route_description = describe_connection(&control, order.bwlimit);

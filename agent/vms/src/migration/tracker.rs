@@ -18,6 +18,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::entry::{Contact, Entry};
+use crate::affinity::GuestTraits;
 
 /// How long the consoles of a migrated VM are redirected to its new node.
 const DEPARTURE_LIFETIME: Duration = Duration::from_secs(600);
@@ -30,6 +31,8 @@ pub(crate) struct Tracker {
     pub(super) wake: Notify,
     /// Each [`ArrivalGuard`] holds a clone, so the reference count shows whether any exists.
     arrivals: Arc<()>,
+    /// The incoming guests that have passed the affinity rules.
+    pub(super) admitted: watch::Sender<Vec<std::sync::Weak<GuestTraits>>>,
 }
 
 /// Makes the node count as migrating while an incoming migration has no entry yet.

@@ -1,11 +1,12 @@
 //! Which VMs the rules of a replaced node reach.
 
 use peerage_backups::lineage::FormerMember;
+use peerage_inventory::affinity::{AffinityKind, AffinityRule};
 use peerage_inventory::vm_index;
 use peerage_types::id::NodeId;
 
 use super::{ALICE, Side, admin_grant, partition_side};
-use crate::succession::{replacement_edits, takeover_edits};
+use crate::succession::{replacement_edits, restore_edits, takeover_edits};
 use crate::{Access, Grant, Grantee};
 
 const OWN_VM: &str = "00000000-0000-4000-8000-000000000001";
@@ -43,6 +44,26 @@ fn successor_is_linked_only_to_vms_that_the_old_node_had() {
             edits.iter().filter_map(|(path, _)| path.as_str().strip_prefix("@vm/")).collect();
         assert_eq!(linked, [OWN_VM]);
     }
+}
+
+#[test]
+fn affinity_rule_is_restored_and_follows_the_successor_of_its_node() {
+    let mut backup = partition_side(1);
+    let old = backup.add_member(1, "pve-1");
+    let guests = "tag:db".to_owned();
+    let rule = AffinityRule { kind: AffinityKind::Nodes, guests, nodes: vec![old], required: true };
+    let (path, edit) = AffinityRule::edit("db", Some(&rule));
+    backup.write_edit(path, edit);
+
+    let mut side = partition_side(2);
+    let new = side.add_member(2, "pve-1");
+    for (path, edit) in restore_edits(&backup.replica) {
+        side.write_edit(path, edit);
+    }
+    for (path, edit) in replacement_edits(&side.replica, &Access::of(&side.replica), old, new) {
+        side.write_edit(path, edit);
+    }
+    assert_eq!(AffinityRule::all(&side.replica)["db"], AffinityRule { nodes: vec![new], ..rule });
 }
 
 fn add_vacancy(side: &mut Side, node: NodeId, name: &str) {

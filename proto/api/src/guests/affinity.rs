@@ -2,6 +2,7 @@
 //!
 //! A rule can select any guest, so each of them also needs `guest.audit` everywhere.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use peerage_access_proto::{Privilege, Resource};
@@ -10,7 +11,10 @@ pub use peerage_inventory::affinity::AffinityKind;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{JsonResponse, Method, Operation, Recording, TaskSpec, deserialize_flag};
+use crate::{
+    JsonResponse, Method, Operation, Recording, TaskSpec, deserialize_flag,
+    deserialize_positive_count,
+};
 
 /// Lists the affinity rules, each with its guests and its observed state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -137,7 +141,8 @@ write_rule! { "Removes an affinity rule.", RemoveAffinityRule, Delete "affinity-
 #[serde(default, deny_unknown_fields)]
 pub struct GetBalancePlan {
     /// How many percentage points a node may be from the cluster's average. The default is 10.
-    pub tolerance: Option<u8>,
+    #[serde(deserialize_with = "deserialize_positive_count")]
+    pub tolerance: Option<NonZeroU32>,
     /// Whether running containers may move too, which restarts them.
     #[serde(deserialize_with = "deserialize_flag")]
     pub containers: bool,

@@ -22,7 +22,8 @@ pub use self::placement::{Breach, Placement, Rank};
 /// Maximum number of rules in a cluster.
 pub const RULES_MAX: usize = 256;
 
-pub(crate) const ROOT: &str = "@affinity/";
+/// The path prefix of the rules.
+pub const ROOT: &str = "@affinity/";
 const FIELD: &str = "record";
 
 /// What a rule asks of its guests.

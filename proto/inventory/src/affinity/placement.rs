@@ -136,7 +136,7 @@ impl Placement {
         });
         let breaches = broken.map(|rule| Breach {
             rule: self.groups[*rule].name.clone(),
-            is_forbidden: self.is_enforced(*rule),
+            is_forbidden: self.is_enforced(*rule, guest),
         });
         breaches.min_by_key(|breach| !breach.is_forbidden)
     }
@@ -156,32 +156,35 @@ impl Placement {
         self.place(guest, best.copied());
     }
 
-    /// Returns the rules that cannot hold at the same time as `rule`, by name.
-    pub fn contradictions(&self, rule: usize) -> impl Iterator<Item = (&str, &AffinityRule)> {
-        let own = &self.groups[rule];
-        let others = self.groups.iter().filter(move |other| {
-            let mut shared =
-                other.members.iter().filter(|guest| self.guests[**guest].1.contains(&rule));
-            match (own.rule.kind, other.rule.kind) {
-                (AffinityKind::Apart, AffinityKind::Together)
-                | (AffinityKind::Together, AffinityKind::Apart) => shared.nth(1).is_some(),
-                (AffinityKind::Nodes, AffinityKind::Nodes) => {
-                    let has_nodes = !own.rule.nodes.is_empty() && !other.rule.nodes.is_empty();
-                    let overlaps = own.rule.nodes.iter().any(|id| other.rule.nodes.contains(id));
-                    has_nodes && !overlaps && shared.next().is_some()
-                }
-                _ => false,
+    /// Returns the other rules of a member that cannot hold at the same time as `rule`.
+    pub fn contradictions(
+        &self,
+        rule: usize,
+        guest: usize,
+    ) -> impl Iterator<Item = (&str, &AffinityRule)> {
+        let own = &self.groups[rule].rule;
+        let others = self.groups_of(guest).filter(move |other| match (own.kind, other.rule.kind) {
+            (AffinityKind::Apart, AffinityKind::Together)
+            | (AffinityKind::Together, AffinityKind::Apart) => {
+                let mut partners = other.members.iter().filter(|partner| **partner != guest);
+                partners.any(|partner| self.guests[*partner].1.contains(&rule))
             }
+            (AffinityKind::Nodes, AffinityKind::Nodes) => {
+                let has_nodes = !own.nodes.is_empty() && !other.rule.nodes.is_empty();
+                has_nodes && own.nodes.iter().all(|node| !other.rule.nodes.contains(node))
+            }
+            _ => false,
         });
         others.map(|other| (other.name.as_str(), &other.rule))
     }
 
-    /// Returns whether a rule forbids nodes. A required rule that would forbid all of them, because it
-    /// has no node left or contradicts another, only counts as preferred.
-    pub fn is_enforced(&self, rule: usize) -> bool {
+    /// Returns whether a rule forbids nodes for a member. If it would forbid all of them, because it
+    /// has no node left or contradicts another rule of that member, it only counts as preferred.
+    pub fn is_enforced(&self, rule: usize, guest: usize) -> bool {
         let AffinityRule { kind, nodes, required, .. } = &self.groups[rule].rule;
         let is_for_no_node = *kind == AffinityKind::Nodes && nodes.is_empty();
-        *required && !is_for_no_node && self.contradictions(rule).all(|(_, other)| !other.required)
+        let mut contradictions = self.contradictions(rule, guest);
+        *required && !is_for_no_node && contradictions.all(|(_, other)| !other.required)
     }
 
     /// Sums the costs of a guest's rules on a node.

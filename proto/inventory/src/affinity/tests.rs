@@ -90,15 +90,20 @@ fn required_rules_that_allow_no_node_keep_no_guest_from_restarting() {
         [rule(Nodes, true, &[]), rule(Apart, false, &[])],
     ] {
         let placement = placement(&rules, &[(1, &[0, 1]), (0, &[0, 1])]);
-        assert!(!placement.is_enforced(0), "{rules:?}");
+        assert!(!placement.is_enforced(0, 1), "{rules:?}");
         assert_ne!(plan(placement, 2, &[1, 2])[1], 0, "{rules:?}");
     }
 
     // One shared guest is no contradiction, and a rule without nodes suspends no other.
     let rules = [rule(Apart, true, &[]), rule(Together, true, &[])];
-    assert!(placement(&rules, &[(1, &[0, 1]), (2, &[0]), (1, &[1])]).is_enforced(0));
+    assert!(placement(&rules, &[(1, &[0, 1]), (2, &[0]), (1, &[1])]).is_enforced(0, 0));
     let rules = [rule(Nodes, true, &[1]), rule(Nodes, true, &[])];
-    assert!(placement(&rules, &[(1, &[0, 1])]).is_enforced(0));
+    assert!(placement(&rules, &[(1, &[0, 1])]).is_enforced(0, 0));
+
+    // The guests that have only one of the rules stay bound by it.
+    let rules = [rule(Nodes, true, &[1]), rule(Nodes, true, &[2])];
+    let placement = placement(&rules, &[(1, &[0, 1]), (1, &[0])]);
+    assert_eq!(placement.forbidding_rule(1, node(2)).as_deref(), Some("r0"));
 }
 
 #[test]
@@ -188,12 +193,13 @@ proptest! {
         for guest in 0..guests.len() {
             placement.choose(guest, &mut [1, 2, 3].map(node));
             let is_bound = (0..rules.len())
-                .any(|rule| placement.is_enforced(rule) && placement.members(rule).contains(&guest));
+                .any(|rule| placement.members(rule).contains(&guest) && placement.is_enforced(rule, guest));
             prop_assert!(is_bound || placement.node_of(guest).is_some());
         }
-        for rule in (0..rules.len()).filter(|rule| placement.is_enforced(*rule)) {
-            for guest in placement.members(rule) {
-                prop_assert!(!placement.is_misplaced(rule, *guest));
+        for rule in 0..rules.len() {
+            let members = placement.members(rule);
+            if members.iter().all(|guest| placement.is_enforced(rule, *guest)) {
+                prop_assert!(members.iter().all(|guest| !placement.is_misplaced(rule, *guest)));
             }
         }
     }

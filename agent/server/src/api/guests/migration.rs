@@ -114,7 +114,7 @@ impl Serve<MigrateGuest> for Agent {
         } else {
             let message = format!("{name} cannot be migrated: {}", explain_no_target(&candidates));
             let mut checks = candidates.iter().flat_map(|candidate| &candidate.checks.checks);
-            let hint = if checks.any(|check| check.check == CheckKind::Affinity) {
+            let hint = if checks.any(|check| matches!(check.check, CheckKind::Affinity)) {
                 "--dry-run shows all checks, and --ignore-affinity overrides the affinity rules"
             } else {
                 "--dry-run shows all checks"

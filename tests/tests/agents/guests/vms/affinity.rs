@@ -92,6 +92,12 @@ fn migrations_drains_and_balancing_obey_a_rule_and_a_broken_one_is_reported() {
     assert!(counts.contains(&2), "{plan}");
     assert!(migrate(json!({}))["target"].is_null());
     assert_eq!(balance()["migrations"], json!([]));
+
+    // A stopped guest stays, and so must its partner.
+    create_vm(&fleet[0], "pve-1", "off", &json!({"nets": []}));
+    run(&fleet, "affinity set db --together a off");
+    let plan = drain();
+    assert!(plan.contains("rule db keeps"), "{plan}");
 }
 
 #[test]
@@ -115,7 +121,7 @@ fn new_and_recovered_guests_obey_rules_that_users_can_neither_join_nor_read() {
     run(&fleet, "affinity remove erp");
 
     for (line, text) in [
-        ("affinity add x --apart name:db-* --required", "any user could"),
+        ("affinity add x --apart tag:db name:db-* --required", "any user could"),
         ("affinity add x --apart tag:d*", "wildcards"),
         ("affinity add x --apart state:running", "with the keys"),
         ("affinity add x --apart nobody", "nobody is not a guest"),

@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::api::members::list_members;
 use crate::api::{Agent, Serve};
 
-const DEFAULT_TOLERANCE_PERCENT: u8 = 10;
+const DEFAULT_TOLERANCE_PERCENT: u32 = 10;
 
 /// Limits of the search.
 const DRY_RUNS_MAX: usize = 200;
@@ -31,7 +31,8 @@ impl Serve<GetBalancePlan> for Agent {
         let mut plan = BalancePlan::default();
         let capacities = self.find_capacities(&map, &mut plan.warnings);
         let demands = map.guests.iter().map(|(_, guest, load)| demand(guest, *load)).collect();
-        let tolerance = f64::from(request.tolerance.unwrap_or(DEFAULT_TOLERANCE_PERCENT)) / 100.0;
+        let tolerance =
+            f64::from(request.tolerance.map_or(DEFAULT_TOLERANCE_PERCENT, u32::from)) / 100.0;
         let mut balancer = Balancer::new(map.placement.clone(), demands, capacities, tolerance);
         let before = balancer.usage();
 
@@ -43,6 +44,7 @@ impl Serve<GetBalancePlan> for Agent {
                 let restarts = guest.kind == Kind::Container && !guest.state.is_off();
                 (request.containers || !restarts)
                     && !guest.is_ha_managed()
+                    && !guest.is_migrating()
                     && runs_engine(&map, target, guest.engine)
                     && [None, Some(target)].iter().all(|node| !refused.contains(&(number, *node)))
             });

@@ -2,6 +2,8 @@
 
 mod balance;
 
+use std::collections::BTreeSet;
+
 use peerage_access_proto::Caller;
 use peerage_api::guests::affinity::{
     AddAffinityRule, AffinityKind, AffinityOptions, AffinityState, AffinityStatus,
@@ -96,7 +98,7 @@ impl Agent {
             Some(text) => Some(self.parse_rule_filter(caller, &text).await.at_field("guests")?),
             None => None,
         };
-        let mut ids = std::collections::BTreeSet::new();
+        let mut ids = BTreeSet::new();
         for node in nodes.iter().flatten() {
             ids.insert(self.resolve_node_id(node).at_field("nodes")?);
         }
@@ -179,14 +181,15 @@ impl Agent {
         };
 
         let mut warnings = Vec::new();
-        for (other, _) in placement.contradictions(number) {
-            warnings.push(format!("the affinity rule {name} contradicts the rule {other}"));
+        let contradicted = placement
+            .members(number)
+            .iter()
+            .flat_map(|guest| placement.contradictions(number, *guest));
+        for other in BTreeSet::from_iter(contradicted.map(|(other, _)| other)) {
+            warnings.push(format!("the affinity rules {name} and {other} cannot both hold for the guests that they share"));
         }
         if rule.kind == AffinityKind::Nodes && rule.nodes.is_empty() {
             warnings.push(format!("all nodes of the affinity rule {name} have left the cluster"));
-        }
-        if rule.required && !placement.is_enforced(number) {
-            warnings.push(format!("the affinity rule {name} only counts as preferred for now"));
         }
         for node in membership.members_without(Feature::Affinity) {
             warnings.push(format!("{node} ignores the affinity rules until it is upgraded"));
@@ -233,7 +236,7 @@ impl Agent {
     }
 }
 
-/// Checks that a rule can hold, and that only an administrator decides which guests a required one has.
+/// Checks that a rule can hold, and that no rename adds a guest to a required one, or takes it out.
 fn check_rule(rule: &AffinityRule) -> ApiResult<()> {
     if (rule.kind == AffinityKind::Nodes) == rule.nodes.is_empty() {
         let message = "a rule either keeps its guests apart or together, or names their nodes";
@@ -243,8 +246,8 @@ fn check_rule(rule: &AffinityRule) -> ApiResult<()> {
     if values.any(|value| value.contains(['*', '?'])) {
         return Err(bad_request("in a rule, only the key name takes wildcards").at("guests"));
     }
-    if rule.required && rule.guests.split_whitespace().all(|term| term.starts_with("name:")) {
-        let message = "a required rule cannot select by the key name alone, because any user could \
+    if rule.required && rule.values_of("name").next().is_some() {
+        let message = "a required rule cannot select by the key name, because any user could \
                        give a guest such a name: list the guests, or use a tag or a pool";
         return Err(bad_request(message).at("guests"));
     }
@@ -259,6 +262,11 @@ fn find_key(word: &str, guests: &[Guest]) -> ApiResult<String> {
     matches.retain(|guest| name.node == "*" || name.node.eq_ignore_ascii_case(&guest.node));
     match matches.split_first() {
         Some((guest, others)) if others.iter().all(|other| other.key == guest.key) => {
+            let namesakes = guests.iter().filter(|other| other.key == guest.key);
+            if !guest.is_manageable() && namesakes.count() > 1 {
+                let message = format!("another guest has the same ID as {word}: use a tag");
+                return Err(bad_request(message));
+            }
             Ok(guest.key.clone())
         }
         Some(_) => Err(bad_request(format!("several guests are named {word}: use NODE/NAME"))),

@@ -126,7 +126,7 @@ impl Agent {
             Err(error) => node.problem = Some(error.message.clone()),
         }
         let host_problem = node.problem.clone();
-        let map = self.vms.map_guests().await;
+        let mut map = self.vms.map_guests().await;
 
         for (storage, report) in reports {
             let storage_problem =
@@ -157,7 +157,7 @@ impl Agent {
                     if is_unguarded && vm.problem.is_none() {
                         vm.problem = Some("the watchdog of its host is not armed".to_owned());
                     }
-                } else if let Some(reason) = self.vms.affinity_obstacle(&map, &lease) {
+                } else if let Some(reason) = self.vms.affinity_obstacle(&mut map, &lease) {
                     vm.obstacles.push(TakeoverObstacle { node: node.name.clone(), reason });
                 } else {
                     add_verdict(&mut vm, &node.name, &obstacles);

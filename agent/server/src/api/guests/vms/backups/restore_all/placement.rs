@@ -11,7 +11,7 @@ use peerage_api::guests::backups::restore_all::{PlannedRestore, RestoreStep};
 use peerage_api::guests::backups::{ListVmBackups, RestoreVm, VmBackup};
 use peerage_api::guests::vms::GetVmHost;
 use peerage_cluster::roster::is_same_name;
-use peerage_vms::affinity::GuestMap;
+use peerage_vms::affinity::{GuestMap, forbidden_node_error};
 
 use super::restore_request;
 use crate::api::{Agent, Serve};
@@ -66,6 +66,15 @@ impl<'a> Placer<'a> {
         nodes.sort_by_cached_key(|node| {
             self.agent.resolve_node_id(node).ok().map(|id| self.map.placement.rank(number, id))
         });
+        let mut refusal = None;
+        nodes.retain(|node| {
+            let id = self.agent.resolve_node_id(node).ok();
+            let rule = id.and_then(|id| self.map.placement.forbidding_rule(number, id));
+            if let Some(rule) = &rule {
+                refusal = Some(forbidden_node_error(rule, node).message);
+            }
+            rule.is_none()
+        });
         nodes.truncate(NODES_TRIED_MAX);
 
         let mut first_error = None;
@@ -95,7 +104,9 @@ impl<'a> Placer<'a> {
         guest.step = RestoreStep::Blocked;
         guest.starts = false;
         (guest.stored_on, guest.disk_storage) = (None, None);
-        guest.notes.push(first_error.unwrap_or_else(|| "all nodes are in maintenance".to_owned()));
+        guest.notes.push(
+            first_error.or(refusal).unwrap_or_else(|| "all nodes are in maintenance".to_owned()),
+        );
     }
 
     /// Sets the guest's sender and storage for a node, and makes a dry run. Returns its memory.

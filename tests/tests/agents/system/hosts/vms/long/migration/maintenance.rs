@@ -62,6 +62,40 @@ fn second_drain_is_refused_and_a_resume_cancels_the_migration() {
 }
 
 #[test]
+fn balance_mends_a_rule_that_a_resume_and_a_concurrent_migration_do_not_break() {
+    let Some(site) = migration_site(3) else { return };
+    let first = &site[0];
+    for guest in ["pve-1/a", "pve-1/b"] {
+        drop(start_counter(first, guest, "san", ""));
+    }
+    run(first, "peerage affinity add db --apart a b");
+    let find = |name: &str| copies(&site, name).join(",");
+
+    run(first, "peerage guest balance --tolerance 100 --apply --yes");
+    wait_until_settled(&site);
+    assert_ne!(find("a"), find("b"));
+    prints(first, "peerage guest balance --tolerance 100", "no migration is proposed");
+
+    // Both return to pve-1, from where a drain spreads them. Only one comes back.
+    run(first, "peerage guest migrate a b pve-1; peerage node drain pve-1 --migrate --yes");
+    prints(first, "peerage node resume pve-1 --migrate", "because of the affinity rule db");
+    wait_until_settled(&site);
+    assert_ne!(find("a"), find("b"));
+
+    // A stopped VM is not listed on its target while its disk is on the way.
+    run(first, "peerage guest migrate a b pve-2; peerage guest kill a b");
+    run(first, "peerage guest migrate b pve-3; peerage affinity set db --required");
+    for host in site.iter() {
+        wait_for(host, "peerage affinity list --json", r#""required":true"#);
+    }
+    let disk = "$(virsh domblklist a | grep -o -m1 '/mnt/san/.*')";
+    run(&site[1], &format!("qemu-io -c 'write -P 85 1M 6M' {disk}"));
+    run(first, "peerage guest migrate a pve-1 --storage nas1 --bwlimit 16K --detach");
+    wait_for(first, "peerage guest migration list", "pve-1 is receiving");
+    refuses(first, "peerage guest migrate b pve-1", "rule db keeps the guest off pve-1");
+}
+
+#[test]
 fn parked_vm_raises_no_backup_warning_and_is_not_promised_back_from_a_dead_node() {
     let Some(site) = migration_site(2) else { return };
     let (first, second) = (&site[0], &site[1]);
