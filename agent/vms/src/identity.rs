@@ -85,11 +85,9 @@ impl Vms {
     /// Tags a new guest of this node. The handler has checked the tags.
     pub(super) async fn add_tags(&self, vm: &VmId, tags: Vec<String>) -> Result<(), ApiError> {
         let Some(membership) = self.0.node.membership() else { return Ok(()) };
-        let me = membership.me;
-        let guest = guest_key(vm);
-        let decide = move |_: &Replica, views: &Views| {
-            Vec::from_iter(views.labels.tag_edit(&me, Some(&guest), (&tags, &[])).ok().flatten())
-        };
+        let edit = membership.labels().tag_edit(&membership.me, Some(&guest_key(vm)), (&tags, &[]));
+        let edit = edit.map_err(|why| failed(why.to_string()))?;
+        let decide = move |_: &Replica, _: &Views| Vec::from_iter(edit);
         commit_edits(&membership, decide).await.map_err(|why| {
             failed(format!("the guest exists, but cannot be tagged: {why}"))
                 .hint("add the tags with `peerage guest tag`")

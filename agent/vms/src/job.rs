@@ -170,11 +170,11 @@ impl Vms {
         if !was_stale {
             self.record_size(&vm.id, size, claim).await;
         }
-        if !tags.is_empty() {
-            self.add_tags(&vm.id, tags).await?;
-        }
         if let VmRequest::Clone(source, ..) = &request {
             self.inherit_rules(&vm.id, source, Vec::new()).await?;
+        }
+        if !tags.is_empty() {
+            self.add_tags(&vm.id, tags).await?;
         }
         if let Some(old_name) = old_name {
             self.follow_rename(old_name, vm.name.clone()).await;

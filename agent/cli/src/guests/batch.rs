@@ -44,10 +44,8 @@ pub(super) enum JobCost {
 pub(super) enum Submission {
     /// A job runs under this task ID.
     Task(String),
-    /// A dry run has passed, with this message.
-    Checked(String),
-    /// There is no job to wait for.
-    Ended(Box<GuestReport>),
+    /// What is known so far. If it has a task, that is followed.
+    Report(Box<GuestReport>),
 }
 
 /// The guests of a command, and how their jobs are run.
@@ -68,6 +66,8 @@ pub(super) struct GuestReport {
     pub(super) result: Value,
     error: Option<ApiError>,
     warnings: Vec<String>,
+    /// What the node has chosen, and why.
+    pub(super) notes: Vec<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
@@ -83,8 +83,16 @@ pub(super) enum Status {
 
 impl GuestReport {
     fn new(guest: String, status: Status, message: String) -> Self {
-        let warnings = Vec::new();
-        Self { guest, status, message, task: None, result: Value::Null, error: None, warnings }
+        Self {
+            guest,
+            status,
+            message,
+            task: None,
+            result: Value::Null,
+            error: None,
+            warnings: Vec::new(),
+            notes: Vec::new(),
+        }
     }
 
     /// `guest` is the [full name](Guest::full_name).
@@ -108,13 +116,21 @@ impl GuestReport {
         Self { task: Some(task), status, ..self }
     }
 
-    pub(super) fn with_warnings(self, warnings: &[String]) -> Self {
-        Self { warnings: warnings.to_vec(), ..self }
+    pub(super) fn with_warnings(mut self, warnings: &[String]) -> Self {
+        for warning in warnings {
+            if !self.warnings.contains(warning) {
+                self.warnings.push(warning.clone());
+            }
+        }
+        self
     }
 
     pub(super) fn print(&self, console: &mut Console) -> CliResult {
         for warning in &self.warnings {
             console.warn(to_single_line(&format!("{}: warning: {warning}", self.guest)));
+        }
+        for note in &self.notes {
+            console.print_info(format_args!("{}: {note}", self.guest));
         }
         let label = match self.status {
             Status::Ok | Status::Running => "",
@@ -269,10 +285,10 @@ impl Batch {
         self.selection.confirm_filter(&format!("{verb} {}?", self.format_count()), console)
     }
 
-    /// Returns the number and the names of the guests, for a confirmation.
+    /// Returns the number and the names of all guests, for a confirmation.
     pub(super) fn describe(&self) -> String {
         let names: Vec<String> = self.selection.guests.iter().map(Guest::full_name).collect();
-        format!("{} ({})", self.format_count(), join_some(&names, ", "))
+        format!("{} ({})", self.format_count(), names.join(", "))
     }
 
     pub(super) fn format_count(&self) -> String {
@@ -334,35 +350,39 @@ async fn follow(
     client: &Client,
 ) -> GuestReport {
     let name = guest.full_name();
-    let task = match submission {
-        Ok(Submission::Task(task)) => task,
-        Ok(Submission::Checked(message)) => return GuestReport::new(name, Status::Ok, message),
-        Ok(Submission::Ended(report)) => return *report,
-        Err(error) => return GuestReport::failure(name, error),
+    let mut report = match submission {
+        Ok(Submission::Task(task)) => {
+            GuestReport::new(name, Status::Running, String::new()).of_task(task, Status::Running)
+        }
+        Ok(Submission::Report(report)) => *report,
+        Err(error) => GuestReport::failure(name, error),
     };
+    let Some(task) = report.task.clone() else { return report };
     if detach {
         let message = "its task has started; `peerage task follow` waits for its end".to_owned();
-        let report = GuestReport::new(name, Status::Running, message);
-        return GuestReport { task: Some(task), ..report };
+        return GuestReport { message, ..report };
     }
 
-    let report = match wait_for_end::<Value>(&task, client).await {
-        Ok((Ok(result), output)) => {
-            let mut summary = output.lines().next_back().unwrap_or_default().to_owned();
-            if result["pending"].as_array().is_some_and(|items| !items.is_empty()) {
-                summary += "; some changes are pending until it is stopped and started";
-            }
-            GuestReport::success(name, summary, &result).with_warnings(&warnings_in(&output))
-        }
-        Ok((Err(job_error), output)) => {
-            GuestReport::failure(name, job_error).with_warnings(&warnings_in(&output))
-        }
+    let (outcome, output) = match wait_for_end::<Value>(&task, client).await {
+        Ok(end) => end,
         Err(error) => {
-            let hint = format!("the result is unknown; see `peerage task follow {task}`");
-            GuestReport { status: Status::Unknown, ..GuestReport::failure(name, error.hint(hint)) }
+            report.fail(
+                error.hint(format!("the result is unknown; see `peerage task follow {task}`")),
+            );
+            return GuestReport { status: Status::Unknown, ..report };
         }
     };
-    GuestReport { task: Some(task), ..report }
+    match outcome {
+        Ok(result) => {
+            let mut message = output.lines().next_back().unwrap_or_default().to_owned();
+            if result["pending"].as_array().is_some_and(|items| !items.is_empty()) {
+                message += "; some changes are pending until it is stopped and started";
+            }
+            report = GuestReport { status: Status::Ok, message, result, ..report };
+        }
+        Err(error) => report.fail(error),
+    }
+    report.with_warnings(&warnings_in(&output))
 }
 
 fn check_reports(reports: &[GuestReport], attempts: usize) -> Result<(), ApiError> {

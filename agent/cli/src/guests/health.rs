@@ -52,7 +52,7 @@ pub(super) async fn acknowledge(
         let request = AcknowledgeVm { node: guest.node_id.clone(), uuid: vm_id(guest, &name)? };
         let ended = client.call(&request).await?;
         let message = describe_ended(&guest.name, &ended.problems);
-        Ok(Submission::Ended(Box::new(GuestReport::success(name, message, &ended))))
+        Ok(Submission::Report(Box::new(GuestReport::success(name, message, &ended))))
     };
     let detach = false;
     batch.run(JobCost::Light, detach, submit, client, console).await

@@ -12,7 +12,7 @@ use peerage_api::guests::{Engine, Guest, Kind};
 use peerage_api::{ApiError, ErrorCode};
 
 use super::accepted_job::print_detached;
-use super::batch::{Batch, BatchArgs, JobCost, Submission};
+use super::batch::{Batch, BatchArgs, GuestReport, JobCost, Status, Submission};
 use super::selector::{only_name, select_guest, select_vm};
 use super::unique_name::Risk;
 use crate::argument_error::ArgumentError;
@@ -145,6 +145,10 @@ pub(super) async fn migrate_guest(
     }
 
     if args.detach {
+        // The job's output has these warnings too, but `--detach` does not show that output.
+        for warning in target_warnings(&accepted) {
+            console.warn(format_args!("warning: {warning}"));
+        }
         return print_detached(&accepted, task, console);
     }
     let result: MigrationResult = follow_job(task, client, console).await?;
@@ -176,10 +180,14 @@ async fn migrate_selection(
 
     let submit = async |guest: &Guest, client: &Client| {
         let accepted = client.call(&args.request_for(guest, target)).await?;
-        match &accepted.task {
-            Some(task) => Ok(Submission::Task(task.clone())),
-            None => describe_dry_run(&accepted).map(Submission::Checked),
-        }
+        let name = guest.full_name();
+        let report = match accepted.task.clone() {
+            Some(task) => {
+                GuestReport::success(name, String::new(), &()).of_task(task, Status::Running)
+            }
+            None => GuestReport::success(name, describe_dry_run(&accepted)?, &accepted),
+        };
+        Ok(Submission::Report(Box::new(report.with_warnings(&target_warnings(&accepted)))))
     };
     let detach = args.detach && !args.dry_run;
     batch.run(JobCost::Heavy, detach, submit, client, console).await
@@ -197,6 +205,15 @@ async fn find_node_id(text: &str, client: &Client) -> Option<String> {
         [member] => Some(member.id.clone()),
         _ => None,
     }
+}
+
+/// Returns the warnings among the checks of the chosen target.
+fn target_warnings(plan: &MigrationTask) -> Vec<String> {
+    let chosen =
+        plan.candidates.iter().filter(|candidate| Some(&candidate.node) == plan.target.as_ref());
+    let checks = chosen.flat_map(|candidate| &candidate.checks.checks);
+    let warnings = checks.filter(|check| matches!(check.result, CheckResult::Warning));
+    warnings.map(|check| check.message.clone()).collect()
 }
 
 /// Says where a dry run would move its guest. Fails if no node passes the checks.

@@ -12,7 +12,7 @@ use peerage_api::{ApiError, ErrorCode};
 
 use super::pool_names::PoolNames;
 use super::rows::{guests_table, print_inventory_problems};
-use super::unique_name::{Preference, Risk, find_unique, is_bare_name, join_some};
+use super::unique_name::{Preference, Risk, choose, find_unique, is_bare_name};
 use crate::output::table::Table;
 use crate::{CliResult, Client, Console};
 
@@ -56,13 +56,12 @@ async fn find_guest(
         };
     }
     if !has_node(text) {
-        let selection = GuestSelection::of_tree(text, fetch_matches(text, client).await?)?;
-        return selection.only_guest(text, preferred, risk);
+        return choose(text, None, preferred, risk, &fetch_matches(text, client).await?);
     }
     let name: GuestName = text.parse()?;
     let guests = client.call(&ListGuests { target: format!("node:{}", name.node) }).await?;
     let mut matches = name.find_matches(&guests);
-    preferred.narrow(&mut matches);
+    preferred.narrow(Some(&name), &mut matches);
     only_match(text, &name, &matches)
 }
 
@@ -185,40 +184,6 @@ pub(super) struct GuestSelection {
 }
 
 impl GuestSelection {
-    fn of_tree(filter: &str, tree: Vec<Branch>) -> Result<Self, ApiError> {
-        let unlisted = tree.iter().filter(|branch| !branch.known);
-        let unlisted_nodes = unlisted.map(|branch| branch.name.clone()).collect();
-        let guests: Vec<Guest> = tree.into_iter().flat_map(|branch| branch.guests).collect();
-        if guests.is_empty() {
-            return Err(ApiError::new(ErrorCode::NotFound, format!("no guest matches {filter}")));
-        }
-        Ok(Self { guests, is_filter: true, unlisted_nodes })
-    }
-
-    fn only_guest(
-        &self,
-        filter: &str,
-        preferred: Preference,
-        risk: Risk,
-    ) -> Result<Guest, ApiError> {
-        let mut matches = Vec::from_iter(&self.guests);
-        preferred.narrow(&mut matches);
-        let [guest] = matches[..] else {
-            let names = Vec::from_iter(matches.iter().map(|guest| guest.full_name()));
-            let count = names.len();
-            let message = format!("{filter} matches {count} guests, and this command takes one");
-            return Err(usage_error(message).hint(format!("use {}", join_some(&names, " or "))));
-        };
-        if risk == Risk::Destructive && !self.unlisted_nodes.is_empty() {
-            let nodes = join_some(&self.unlisted_nodes, ", ");
-            let message =
-                format!("{filter} may match more guests, because there is no answer from {nodes}");
-            let hint = format!("use {}", guest.full_name());
-            return Err(ApiError::new(ErrorCode::Refused, message).hint(hint));
-        }
-        Ok(guest.clone())
-    }
-
     /// Prints the guests, as the result of a dry run. `--json` has the shape of `guest list`.
     pub(super) async fn print(&self, client: &Client, console: &mut Console) -> CliResult {
         if console.wants_json() {
@@ -295,7 +260,13 @@ pub(super) async fn select_preferred(
     let filter = selectors.join(" ");
     let tree = fetch_matches(&filter, client).await?;
     print_inventory_problems(&tree, console);
-    GuestSelection::of_tree(&filter, tree)
+    let unlisted = tree.iter().filter(|branch| !branch.known);
+    let unlisted_nodes = unlisted.map(|branch| branch.name.clone()).collect();
+    let guests: Vec<Guest> = tree.into_iter().flat_map(|branch| branch.guests).collect();
+    if guests.is_empty() {
+        return Err(ApiError::new(ErrorCode::NotFound, format!("no guest matches {filter}")));
+    }
+    Ok(GuestSelection { guests, is_filter: true, unlisted_nodes })
 }
 
 async fn fetch_matches(filter: &str, client: &Client) -> Result<Vec<Branch>, ApiError> {
@@ -308,12 +279,18 @@ async fn fetch_matches(filter: &str, client: &Client) -> Result<Vec<Branch>, Api
 /// Returns the filter of a list. A word that is no part of a name, but names a guest, selects that one.
 pub(super) async fn list_filter(words: &[String], client: &Client) -> String {
     if let Some(name) = only_name(words)
-        && (name.contains(['/', ':']) || name.parse::<VmId>().is_ok())
+        && (name.contains(['/', ':']) || is_id_prefix(name))
         && let Ok(guest) = select_guest_at_risk(name, Risk::Harmless, client).await
     {
         return format!("node:{} engine:{} id:{}", guest.node_id, guest.engine, guest.id);
     }
     words.join(" ")
+}
+
+/// Returns whether a word may start an ID. A list finds a VMID by itself.
+fn is_id_prefix(word: &str) -> bool {
+    let name = GuestName { node: String::new(), engine: None, name: word.to_owned() };
+    name.may_be_id() && word.parse::<u16>().is_err()
 }
 
 /// Returns whether a word that names no guest was probably meant as a filter.

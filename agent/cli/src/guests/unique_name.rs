@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use peerage_api::cluster::members::MemberState;
 use peerage_api::guests::vms::VmId;
-use peerage_api::guests::{Branch, EngineStatus, GetTree, Guest, GuestName, Health};
+use peerage_api::guests::{Branch, Engine, EngineStatus, GetTree, Guest, GuestName, Health};
 use peerage_api::target::Target;
 use peerage_api::{ApiError, ErrorCode};
 use tokio::time::{Instant, sleep};
@@ -37,9 +37,16 @@ pub(super) enum Preference {
 }
 
 impl Preference {
-    /// Drops the matches that a preferred one hides.
-    pub(super) fn narrow(self, matches: &mut Vec<&Guest>) {
-        if self == Self::Manageable && matches.iter().any(|guest| guest.is_manageable()) {
+    /// Drops the matches of `name` that a preferred one hides. An imported guest never hides the
+    /// original whose VMID the user has typed.
+    pub(super) fn narrow(self, name: Option<&GuestName>, matches: &mut Vec<&Guest>) {
+        let is_vmid_of_original = name.is_some_and(|name| {
+            matches.iter().any(|guest| guest.engine == Engine::Pve && guest.id == name.name)
+        });
+        if self == Self::Manageable
+            && !is_vmid_of_original
+            && matches.iter().any(|guest| guest.is_manageable())
+        {
             matches.retain(|guest| guest.is_manageable());
         }
     }
@@ -78,7 +85,7 @@ pub(super) async fn find_unique(
         sleep(FETCH_INTERVAL).await;
         tree = client.call(&request).await?;
     }
-    choose(text, &name, preferred, risk, &tree)
+    choose(text, Some(&name), preferred, risk, &tree)
 }
 
 /// Returns whether the node is online, but its list of guests has not arrived yet.
@@ -93,17 +100,21 @@ fn has_moved(old: &Guest, guests: &[Guest]) -> bool {
         && guests.iter().any(|guest| guest.id == old.id && guest.age_s.is_none())
 }
 
-/// Picks the only match. A node whose list is missing or outdated may have another one.
-fn choose(
+/// Picks the only match of `name`, or without one, the only guest in the result of a filter. A node
+/// whose list is missing or outdated may have another one.
+pub(super) fn choose(
     text: &str,
-    name: &GuestName,
+    name: Option<&GuestName>,
     preferred: Preference,
     risk: Risk,
     tree: &[Branch],
 ) -> Result<Guest, ApiError> {
     let guests: Vec<Guest> = tree.iter().flat_map(|branch| branch.guests.clone()).collect();
-    let mut matches = name.find_matches(&guests);
-    preferred.narrow(&mut matches);
+    let mut matches = match name {
+        Some(name) => name.find_matches(&guests),
+        None => Vec::from_iter(&guests),
+    };
+    preferred.narrow(name, &mut matches);
     matches.retain(|guest| !has_moved(guest, &guests));
 
     let mut silent_nodes = Vec::new();
@@ -119,15 +130,24 @@ fn choose(
     match matches[..] {
         [guest] if risk == Risk::Harmless || silent_nodes.is_empty() => Ok(guest.clone()),
         [guest] => {
-            let message = format!(
-                "another guest may be named {text}, because there is no answer from {silent}"
-            );
-            let hint = format!("name its node, as in {}/{text}", guest.node);
+            let message = match name {
+                Some(_) => format!(
+                    "another guest may be named {text}, because there is no answer from {silent}"
+                ),
+                None => format!(
+                    "another guest may match {text}, because there is no answer from {silent}"
+                ),
+            };
+            let hint = format!("name its node, as in {}/{}", guest.node, guest.name);
             Err(ApiError::new(ErrorCode::Refused, message).hint(hint))
         }
         [] => {
-            let message =
-                format!("the guest {text} does not exist, or you have no permission to view it");
+            let message = match name {
+                Some(_) => {
+                    format!("the guest {text} does not exist, or you have no permission to view it")
+                }
+                None => format!("no guest matches {text}"),
+            };
             let hint = if silent_nodes.is_empty() {
                 "`peerage guest list` lists the guests".to_owned()
             } else {
@@ -204,6 +224,30 @@ mod tests {
     }
 
     #[test]
+    fn vmid_of_an_original_and_its_imported_copy_is_ambiguous() {
+        let copy = json!({
+            "node": "a", "node_id": "a", "name": "web", "engine": "libvirt", "vmid": 100,
+            "id": "941dfe6d-39f0-4a8e-a923-d6e8034f952f", "key": "941dfe6d-39f0-4a8e-a923-d6e8034f952f",
+            "kind": "vm", "state": "stopped", "engine_state": "stopped", "addresses": [],
+            "macs": [], "tags": [], "node_tags": [], "engine_health": "ok",
+        });
+        let mut original = copy.clone();
+        for (field, value) in [("engine", "pve"), ("id", "100"), ("key", "100")] {
+            original[field] = json!(value);
+        }
+        original["vmid"] = Value::Null;
+        let tree = [branch("a", "ok", json!([copy, original]))];
+        let find = |text: &str| {
+            let name = format!("*/{text}").parse().unwrap();
+            choose(text, Some(&name), Preference::Manageable, Risk::Destructive, &tree)
+        };
+
+        assert_eq!(find("100").unwrap_err().code, ErrorCode::BadRequest);
+        assert_eq!(find("libvirt:100").unwrap().engine, Engine::Libvirt);
+        assert_eq!(find("web").unwrap().engine, Engine::Libvirt);
+    }
+
+    #[test]
     fn engine_that_hangs_on_another_node_may_have_the_same_name() {
         let web = json!({
             "node": "a", "node_id": "a", "name": "web", "engine": "libvirt", "id": "1", "key": "1",
@@ -212,7 +256,11 @@ mod tests {
         });
         let finds = |health: &str, risk: Risk| {
             let tree = [branch("a", "ok", json!([web])), branch("b", health, json!([]))];
-            choose("web", &"*/web".parse().unwrap(), Preference::None, risk, &tree).is_ok()
+            let by_name =
+                choose("web", Some(&"*/web".parse().unwrap()), Preference::None, risk, &tree);
+            let by_filter = choose("name:web", None, Preference::None, risk, &tree);
+            assert_eq!(by_name.is_ok(), by_filter.is_ok());
+            by_name.is_ok()
         };
         assert!(finds("ok", Risk::Destructive));
         assert!(finds("hung", Risk::Harmless));

@@ -152,6 +152,7 @@ impl Subject for Guest {
             None => {
                 let keys = [Key::Name, Key::Address, Key::Image, Key::Tag];
                 keys.into_iter().any(|key| self.has(Some(key), predicate))
+                    || self.vmid.is_some_and(|vmid| predicate(&vmid.to_string()))
             }
         }
     }

@@ -253,7 +253,8 @@ async fn change_selection(
 ) -> CliResult {
     let batch = Batch::select_vms(selectors, Risk::Destructive, args, client, console).await?;
     if let Some(option) = option_for_one_guest(&changes).filter(|_| batch.guests().len() > 1) {
-        let message = format!("{option} is for one guest, and this selects {}", batch.describe());
+        let message =
+            format!("{option} is for one guest, and this selects {}", batch.format_count());
         return Err(usage_error(message).hint("run the command once for each guest").into());
     }
     if !job.dry_run && !batch.guests().is_empty() {

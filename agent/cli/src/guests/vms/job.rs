@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::hardware::{print_hardware, print_warnings};
 use super::ready::{AwaitedVm, ReadyArgs, WaitReport};
 use crate::guests::accepted_job::print_detached;
-use crate::guests::batch::{GuestReport, Submission};
+use crate::guests::batch::{GuestReport, Status, Submission};
 use crate::jobs::follow_job_with_warnings;
 use crate::{CliResult, Client, Console};
 
@@ -52,12 +52,18 @@ impl VmAction {
 
     /// Turns the response for one of several guests into a task to follow, or into the result of a dry run.
     pub(super) fn submission(self, guest: &Guest, accepted: VmTask) -> Submission {
-        if let Some(task) = accepted.task {
-            return Submission::Task(task);
-        }
-        let message = format!("dry run: it would be {}", self.participle());
-        let report = GuestReport::success(guest.full_name(), message, &accepted);
-        Submission::Ended(Box::new(report.with_warnings(&accepted.plan.warnings)))
+        let name = guest.full_name();
+        let mut report = match accepted.task.clone() {
+            Some(task) => {
+                GuestReport::success(name, String::new(), &()).of_task(task, Status::Running)
+            }
+            None => {
+                let message = format!("dry run: it would be {}", self.participle());
+                GuestReport::success(name, message, &accepted)
+            }
+        };
+        report.notes = accepted.notes;
+        Submission::Report(Box::new(report.with_warnings(&accepted.plan.warnings)))
     }
 
     fn describe_dry_run(self, guest: &str) -> String {

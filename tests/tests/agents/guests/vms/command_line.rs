@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use self::Takes::{Nothing, One, OneAsRoot, Reports, Search, Selection};
 use super::mock::MockHost;
 use super::permissions::{TokenClient, grant};
-use super::{fleet_with_hosts, run};
+use super::{fleet_with_hosts, run, wait_for_end};
 use crate::guests::list_guests;
 
 /// How a command takes guests. In its arguments, `{}` stands for them.
@@ -188,7 +188,7 @@ fn check_command(fleet: &Fleet, path: &str, takes: Takes) -> Vec<String> {
     };
 
     if matches!(takes, Search) {
-        for guests in ["pve-1/web", "libvirt:web", "tag:shop"] {
+        for guests in ["pve-1/web", "libvirt:web", WEB_VMID, "tag:shop"] {
             check(guests, &|output| {
                 output.stdout.contains(r#""web""#) && !output.stdout.contains(r#""db""#)
             });
@@ -196,21 +196,34 @@ fn check_command(fleet: &Fleet, path: &str, takes: Takes) -> Vec<String> {
         return faults;
     }
     check("name:none", &|output| output.code != 0 && output.stderr.contains("no guest matches"));
-    if !matches!(takes, OneAsRoot(_)) {
-        for guests in [WEB_VMID, "name:w*"] {
-            check(guests, &|output| {
-                !SELECTION_ERRORS.iter().any(|text| output.stderr.contains(text))
-            });
-        }
+    let selections: &[&str] = match takes {
+        One(_) => &[WEB_VMID, "name:w*"],
+        OneAsRoot(_) => &[],
+        _ => &["name:w*"],
+    };
+    for &guests in selections {
+        check(guests, &|output| {
+            let text = format!("{}{}", output.stdout, output.stderr);
+            let names_db = text.contains(":db") || text.contains("/db");
+            !names_db && !SELECTION_ERRORS.iter().any(|error| text.contains(error))
+        });
     }
     let fields: &[&str] = match takes {
-        Reports(_) => &["guest", "status", "message", "task", "result", "error", "warnings"],
+        Reports(_) => {
+            &["guest", "status", "message", "task", "result", "error", "warnings", "notes"]
+        }
         Selection(_) => &["node", "name", "engine", "id", "state", "tags", "pool"],
         _ => {
             check("name:web,db", &|output| output.stderr.contains("matches 2 guests"));
             return faults;
         }
     };
+    // These are two names of one guest.
+    check(&format!("{WEB_VMID} web --json"), &|output| {
+        serde_json::from_str(&output.stdout).is_ok_and(|list: Vec<Value>| {
+            list.len() == 1 && (list[0]["name"] == "web" || list[0]["guest"] == "pve-1/libvirt:web")
+        })
+    });
     check("web pve-1/libvirt:db --json", &|output| {
         serde_json::from_str(&output.stdout).is_ok_and(|list: Value| has_fields(&list, fields))
     });
@@ -229,6 +242,8 @@ fn commands_take_the_same_names_and_filters() {
             assert!(output.stdout.contains(id), "{command} {name}: {output:?}");
         }
     }
+
+    assert!(cli(&fleet, &format!("guest list {} --json", &id[..9])).stdout.contains(id));
 
     let faults = COMMANDS.iter().flat_map(|(path, takes)| check_command(&fleet, path, *takes));
     let faults = Vec::from_iter(faults);
@@ -266,6 +281,12 @@ fn selection_is_changed_and_removed_with_its_warnings_and_failures() {
     for line in ["hardware web", "set web --cores 2 --dry-run", "remove tag:prod --dry-run"] {
         let output = cli(&fleet, &format!("guest {line} --json")).assert_exit(0);
         output.assert_stderr_contains(&["warning: its disk is slow"]);
+    }
+
+    let detached = cli(&fleet, "guest set web db --cores 2 --detach --json").assert_exit(0).json();
+    for report in detached.as_array().unwrap() {
+        assert_eq!(report["warnings"], json!(["its disk is slow"]), "{report}");
+        wait_for_end(&fleet[0], report, "ok");
     }
 
     for option in
