@@ -83,6 +83,9 @@ pub(crate) async fn run_affinity_command(
     let status = match command {
         AffinityCommand::List => {
             let rules = client.call(&ListAffinityRules {}).await?;
+            for warning in rules.iter().flat_map(|status| &status.warnings) {
+                console.warn(warning);
+            }
             if console.wants_json() {
                 return console.print_json(&rules);
             }
@@ -111,6 +114,9 @@ pub(crate) async fn run_affinity_command(
                 .print_result(&client.call(&RemoveAffinityRule { rule }).await?, message);
         }
     };
+    for warning in &status.warnings {
+        console.warn(warning);
+    }
     if console.wants_json() {
         return console.print_json(&status);
     }
@@ -152,9 +158,6 @@ fn print_rules(rules: &[AffinityStatus], console: &mut Console) -> CliResult {
         table.add_row([&*status.rule, &status.guests, &placement, required, state]);
     }
     console.print_table(&table)?;
-    for warning in rules.iter().flat_map(|status| &status.warnings) {
-        console.warn(warning);
-    }
     if rules.iter().any(|status| status.state == AffinityState::Broken) {
         console
             .print_info("`peerage guest balance` proposes the migrations that mend a broken rule");
@@ -191,6 +194,9 @@ pub(super) async fn balance_guests(
     } else {
         print_plan(&plan, console)?
     }
+    for warning in &plan.warnings {
+        console.warn(warning);
+    }
 
     if plan.migrations.is_empty() {
         console.print_info("no migration is proposed");
@@ -224,9 +230,6 @@ fn print_plan(plan: &BalancePlan, console: &mut Console) -> CliResult {
         }
         console.print_line("")?;
         console.print_table(&table)?;
-    }
-    for warning in &plan.warnings {
-        console.warn(warning);
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Fleet, ProcessOutput};
 use serde_json::{Value, json};
 
-use self::Takes::{Nothing, One, OneAsRoot, Reports, Search, Selection};
+use self::Takes::{Nothing, One, OneAsRoot, Reports, Rule, Search, Selection};
 use super::mock::MockHost;
 use super::permissions::{TokenClient, grant};
 use super::{fleet_with_hosts, run, wait_for_end};
@@ -23,6 +23,8 @@ enum Takes {
     One(&'static str),
     /// One, but it would write to this host, so only its refusals are tested.
     OneAsRoot(&'static str),
+    /// Names, or a filter that is stored. The result lists the guests that it selects.
+    Rule(&'static str),
     /// A list, for which a bare word is a part of a name.
     Search,
     /// No existing guest, for this reason.
@@ -44,6 +46,9 @@ const COMMANDS: &[(&str, Takes)] = &[
     ("guest exec", One("{} true")),
     ("guest copy", One("{}:/etc/hostname /dev/null")),
     ("guest passwd", One("{} root --password-stdin")),
+    ("guest copy", One("{}:/etc/hosts /nonexistent/")),
+    ("guest passwd", One("{} root --password-stdin")),
+    ("guest balance", NO_ARGUMENT),
     ("guest start", Selection("{} --dry-run")),
     ("guest stop", Reports("{}")),
     ("guest restart", Selection("{} --dry-run")),
@@ -93,6 +98,12 @@ const COMMANDS: &[(&str, Takes)] = &[
     ("firewall move", One("{} 9 1")),
     ("firewall remove", One("{} 9")),
     ("network forward add", One("pve-1 tcp/8080 {}:80")),
+    ("affinity add", Rule("rule --together {} --json")),
+    ("affinity set", Rule("rule --together {} --json")),
+    ("helper allow", Nothing("it takes capabilities")),
+    ("helper deny", Nothing("it takes capabilities")),
+    ("realm add", Nothing("its filters are those of LDAP")),
+    ("realm set", Nothing("its filters are those of LDAP")),
 ];
 
 /// What a command says if it has not understood which guest is meant.
@@ -104,8 +115,6 @@ const SELECTION_ERRORS: [&str; 6] = [
     "is not in the pool",
     "unexpected argument",
 ];
-
-const WEB_VMID: &str = "4711";
 
 /// Returns whether an argument looks as if it took guests.
 fn mentions_guests(argument: &Arg) -> bool {
@@ -154,7 +163,7 @@ fn cli(fleet: &Fleet, line: &str) -> ProcessOutput {
 /// Returns a cluster with the stopped VMs `pve-1/web` and `db`, which have the tag `prod`.
 fn fleet_with_guests(db_node: &str) -> (Fleet, Vec<MockHost>) {
     let (fleet, hosts) = fleet_with_hosts(2);
-    run(&fleet, &format!("guest create pve-1/web --vmid {WEB_VMID} --tag prod,shop"));
+    run(&fleet, "guest create pve-1/web --tag prod,shop");
     run(&fleet, &format!("guest create {db_node}/db --tag prod"));
     run(&fleet, "pool add dev");
     let listed = || list_guests(&fleet[0], "tag:prod state:stopped");
@@ -168,10 +177,10 @@ fn has_fields(list: &Value, fields: &[&str]) -> bool {
         && items.iter().all(|item| fields.iter().all(|field| item.get(field).is_some()))
 }
 
-/// Runs a command with each kind of selection, and returns what is wrong.
-fn check_command(fleet: &Fleet, path: &str, takes: Takes) -> Vec<String> {
+/// Runs a command with each kind of selection, and returns what is wrong. `vmid` is that of web.
+fn check_command(fleet: &Fleet, path: &str, takes: Takes, vmid: &str) -> Vec<String> {
     let arguments = match takes {
-        Reports(line) | Selection(line) | One(line) | OneAsRoot(line) => line,
+        Reports(line) | Selection(line) | One(line) | OneAsRoot(line) | Rule(line) => line,
         Search => "{} --json",
         Nothing(_) => return Vec::new(),
     };
@@ -179,6 +188,9 @@ fn check_command(fleet: &Fleet, path: &str, takes: Takes) -> Vec<String> {
     let mut check = |guests: &str, is_right: &dyn Fn(&ProcessOutput) -> bool| {
         if path == "pool remove-guest" {
             cli(fleet, "pool add-guest dev web db").assert_exit(0);
+        } else if path == "affinity add" {
+            // The first time, there is nothing to remove.
+            cli(fleet, "affinity remove rule");
         }
         let line = format!("{path} {}", arguments.replace("{}", guests));
         let output = cli(fleet, &line);
@@ -187,8 +199,8 @@ fn check_command(fleet: &Fleet, path: &str, takes: Takes) -> Vec<String> {
         }
     };
 
-    if matches!(takes, Search) {
-        for guests in ["pve-1/web", "libvirt:web", WEB_VMID, "tag:shop"] {
+    if matches!(takes, Search | Rule(_)) {
+        for guests in ["pve-1/web", "libvirt:web", vmid, "tag:shop"] {
             check(guests, &|output| {
                 output.stdout.contains(r#""web""#) && !output.stdout.contains(r#""db""#)
             });
@@ -197,14 +209,16 @@ fn check_command(fleet: &Fleet, path: &str, takes: Takes) -> Vec<String> {
     }
     check("name:none", &|output| output.code != 0 && output.stderr.contains("no guest matches"));
     let selections: &[&str] = match takes {
-        One(_) => &[WEB_VMID, "name:w*"],
+        One(_) => &[vmid, "name:w*"],
         OneAsRoot(_) => &[],
         _ => &["name:w*"],
     };
     for &guests in selections {
         check(guests, &|output| {
             let text = format!("{}{}", output.stdout, output.stderr);
-            let names_db = text.contains(":db") || text.contains("/db");
+            let names_db = text
+                .split(['/', ' ', '\n', '"'])
+                .any(|word| word.trim_start_matches("libvirt:").trim_end_matches(':') == "db");
             !names_db && !SELECTION_ERRORS.iter().any(|error| text.contains(error))
         });
     }
@@ -219,7 +233,7 @@ fn check_command(fleet: &Fleet, path: &str, takes: Takes) -> Vec<String> {
         }
     };
     // These are two names of one guest.
-    check(&format!("{WEB_VMID} web --json"), &|output| {
+    check(&format!("{vmid} web --json"), &|output| {
         serde_json::from_str(&output.stdout).is_ok_and(|list: Vec<Value>| {
             list.len() == 1 && (list[0]["name"] == "web" || list[0]["guest"] == "pve-1/libvirt:web")
         })
@@ -233,10 +247,13 @@ fn check_command(fleet: &Fleet, path: &str, takes: Takes) -> Vec<String> {
 #[test]
 fn commands_take_the_same_names_and_filters() {
     let (fleet, _hosts) = fleet_with_guests("pve-1");
-    let web = cli(&fleet, "guest show web --json").assert_exit(0).json()["guest"].take();
-    assert_eq!((&web["vmid"], &web["tags"]), (&json!(4711), &json!(["prod", "shop"])));
+    let web = cli(&fleet, "guest show web --json").assert_exit(0).json();
+    assert_eq!(web["tags"], json!(["prod", "shop"]));
+    let vmid = web["vmid"].as_u64().unwrap().to_string();
+    let with_node = format!("pve-1/{vmid}");
+    let with_engine = format!("libvirt:{vmid}");
     let id = web["id"].as_str().unwrap();
-    for name in [id, &id[..8], "pve-1/4711", "libvirt:4711", "tag:prod name:web"] {
+    for name in [id, &id[..8], with_node.as_str(), with_engine.as_str(), "tag:prod name:web"] {
         for command in ["show", "hardware"] {
             let output = fleet[0].run_cli(&["guest", command, name]).assert_exit(0);
             assert!(output.stdout.contains(id), "{command} {name}: {output:?}");
@@ -245,7 +262,8 @@ fn commands_take_the_same_names_and_filters() {
 
     assert!(cli(&fleet, &format!("guest list {} --json", &id[..9])).stdout.contains(id));
 
-    let faults = COMMANDS.iter().flat_map(|(path, takes)| check_command(&fleet, path, *takes));
+    let faults =
+        COMMANDS.iter().flat_map(|(path, takes)| check_command(&fleet, path, *takes, &vmid));
     let faults = Vec::from_iter(faults);
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
