@@ -178,7 +178,7 @@ impl Vms {
                 rivals.retain(|rival| rival.id != claim.id && !vms.has_released(rival));
                 rivals.retain(|rival| check != Check::LowerIds || rival.id < claim.id);
                 let usage = views.access.pool_usage(replica, &views.roster, &rivals);
-                match claim.check(&views.access, &usage) {
+                match claim.check(views.access.pools(), &usage) {
                     Ok(()) if check == Check::AllAndStore => Ok(((), vec![claim.create_edit()])),
                     // This ends the transaction without a write.
                     verdict => Err(verdict),

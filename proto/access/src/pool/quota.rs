@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_cluster::roster::Roster;
 use peerage_crdt::{Edit, Path, Replica};
 use peerage_settings::system_record;
 use peerage_types::id::{NodeId, PoolId};
@@ -14,7 +13,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::access_map::Access;
+use super::Pools;
 use crate::record::{Record, parse_field};
 
 const SIZES: &str = "@pool-size/";
@@ -164,11 +163,11 @@ impl Claim {
     /// The first limit that it would exceed.
     pub fn check(
         &self,
-        access: &Access,
+        pools: &Pools,
         usage: &BTreeMap<PoolId, PoolUsage>,
     ) -> Result<(), QuotaError> {
         let growth = self.growth;
-        for pool in self.pools.iter().filter_map(|id| access.pools().get(id)) {
+        for pool in self.pools.iter().filter_map(|id| pools.get(id)) {
             let used = usage.get(&pool.id).map(|usage| usage.allocated).unwrap_or_default();
             for (kind, limit, used, needed) in [
                 (LimitKind::Cores, pool.quota.cores, used.cores, growth.cores),
@@ -213,45 +212,8 @@ pub struct QuotaError {
     pub needed: u64,
 }
 
-impl Access {
-    /// Adds up the guests and the `claims` of each pool. Those of removed nodes do not count.
-    pub fn pool_usage(
-        &self,
-        replica: &Replica,
-        roster: &Roster,
-        claims: &[Claim],
-    ) -> BTreeMap<PoolId, PoolUsage> {
-        let mut usage: BTreeMap<PoolId, PoolUsage> = BTreeMap::new();
-        let mut seen = BTreeSet::new();
-        for entry in self.pools().entries() {
-            let guest = &entry.guest;
-            let hosts = self.pve_hosts().hosts_of(&entry.node, guest.engine, &guest.key);
-            // A guest can have an entry under each of its hosts.
-            let first_member = hosts.into_iter().filter(|host| roster.is_current(host)).min();
-            if first_member.is_none() || !seen.insert((first_member, guest)) {
-                continue;
-            }
-            let size = Allocation::recorded(replica, &guest.key)
-                .filter(|_| guest.engine.is_manageable(&guest.key));
-            for id in self.charged_pools(entry.node, guest.engine, &guest.key) {
-                let usage = usage.entry(id).or_default();
-                match size {
-                    Some(size) => usage.add(size),
-                    None => usage.uncounted += 1,
-                }
-            }
-        }
-        for claim in claims.iter().filter(|claim| roster.is_current(&claim.node)) {
-            for id in &claim.pools {
-                usage.entry(*id).or_default().add(claim.growth);
-            }
-        }
-        usage
-    }
-}
-
 impl PoolUsage {
-    fn add(&mut self, size: Allocation) {
+    pub(crate) fn add(&mut self, size: Allocation) {
         self.allocated = self.allocated.combine(size, u64::saturating_add);
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod inheritance;
 mod narrowing;
 pub(crate) mod policy;
 pub(crate) mod pool_membership;
+mod pool_usage;
 pub(crate) mod saved_rules;
 pub(crate) mod ticket;
 pub(crate) mod unmatched;

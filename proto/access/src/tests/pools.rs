@@ -445,7 +445,7 @@ fn pool_over_one_limit_refuses_only_more_of_that() {
     ] {
         let growth = after.growth_since(size);
         let claim = Claim { node: first, id: 1, pools: [DEV].into(), growth };
-        let error = claim.check(&policy.access, &usage).err();
+        let error = claim.check(policy.access.pools(), &usage).err();
         assert_eq!(error.map(|error| (error.kind, error.left)), refusal, "{after:?}");
     }
 }
