@@ -187,7 +187,9 @@ fn render_events_panel(view: &View, detail: &GuestDetail) -> Markup {
         section.panel #latest {
             header { h2 { (labels.latest) } }
             @if detail.events.is_empty() {
-                div.body { p.soft { (labels.no_events) } }
+                // The events are kept only on the guest's node.
+                @let is_offline = view.offline_reason(&detail.guest).is_some();
+                div.body { p.soft { (if is_offline { labels.events_unknown } else { labels.no_events }) } }
             } @else {
                 ul.checks {
                     @for moment in &detail.events {

@@ -7,8 +7,8 @@ use peerage_api::access::pools::GetPool;
 use peerage_api::access::{ListGroups, ListRoles, Role};
 
 use super::forms::{SubmittedFields, original_field_name};
-use super::pool_actions;
 use super::return_to::PermissionsPage;
+use super::{pool_actions, pool_quota};
 use crate::view::View;
 use crate::widgets::merge::Values;
 
@@ -33,6 +33,10 @@ pub(super) async fn merge_form(
         }
         (pool_actions::SET, PermissionsPage::Pool(pool)) => {
             view.call(GetPool { pool }).await.ok().map(|pool| (pool.name, pool.comment, None))
+        }
+        (pool_quota::FORM, PermissionsPage::Pool(pool)) => {
+            let pool = view.call(GetPool { pool }).await?;
+            return submitted.merge_current(view, &pool_quota::to_values(&pool.quota));
         }
         _ => None,
     };

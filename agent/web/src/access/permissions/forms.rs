@@ -53,7 +53,7 @@ impl SubmittedFields {
     /// Merges the fields that `current` names, as [`merge_current`] does.
     pub(super) fn merge_current(&mut self, view: &View, current: &Values) -> ApiResult<()> {
         let names = current.keys().flat_map(|name| [name.clone(), original_field_name(name)]);
-        let names = Vec::from_iter(names);
+        let names = Vec::from_iter(names.chain([original_field_name("")]));
         let mut form = Values::from_iter(self.0.extract_if(.., |(name, _)| names.contains(name)));
         let merged = merge_current(view.messages(), &mut form, current, &[]);
         self.0.extend(form);
@@ -263,7 +263,7 @@ impl<'a> FormRenderer<'a> {
     pub(super) fn render_form(&self, fields: &Markup, button: &str) -> Markup {
         html! {
             form.body method="post" action={ "/permissions/" (self.form_name) }
-                data-whole[self.form_name.starts_with("set-")]
+                data-whole[self.form_name.starts_with("set-") || self.form_name.ends_with("-quota")]
             {
                 (self.return_page.render_hidden_return_field())
                 (FieldError::render_general(self.view, self.error().as_ref()))

@@ -11,6 +11,7 @@ use super::forms::{PageForms, SubmittedFields};
 use crate::view::View;
 use crate::widgets::gauge::{render_bar, share};
 use crate::widgets::input::{Input, bad_request};
+use crate::widgets::merge::Values;
 use crate::widgets::pool_tree::pool_url;
 
 /// The name of the form.
@@ -50,16 +51,28 @@ pub(super) fn render_panel(view: &View, forms: PageForms<'_>, pool: &Pool) -> Ma
             @if usage.uncounted > 0 { div.body { p.soft { ((labels.uncounted)(usage.uncounted)) } } }
             @if view.is_allowed(Privilege::PoolModify.on(Resource::Path(POOLS_PATH))) {
                 @let fields = html! {
-                    @for (name, label, _, limit, format, example) in rows {
-                        @let value = limit.map(format).unwrap_or_default();
-                        (form.render_input(Input::new(name, label, &value).placeholder(example)))
+                    @let values = to_values(&pool.quota);
+                    @for (name, label, _, _, _, example) in rows {
+                        (form.render_input(Input::new(name, label, &values[name]).placeholder(example)))
                     }
+                    // A form without limits has originals too.
+                    (form.render_original("", ""))
                     p.help.wide { (labels.quota_help) }
                 };
                 (form.render_collapsible_form(labels.edit_quota, &fields, view.messages().permissions.save))
             }
         }
     }
+}
+
+/// Returns the limits as the form shows them.
+pub(super) fn to_values(quota: &Quota) -> Values {
+    let limits = [
+        ("cores", quota.cores.map(|count| count.to_string())),
+        ("memory", quota.memory.map(|bytes| ByteSize(bytes).to_string())),
+        ("disk", quota.disk.map(|bytes| ByteSize(bytes).to_string())),
+    ];
+    limits.map(|(name, text)| (name.to_owned(), text.unwrap_or_default())).into()
 }
 
 /// Saves the limits that the user has edited.

@@ -112,6 +112,7 @@ texts! {
         last_minutes: "charts of the last 10 minutes", "圖表為最近 10 分鐘";
         facts: "Details", "詳細資料";
         latest: "Recent events", "最近事件";
+        events_unknown: "They are unknown while its node is offline.", "節點離線期間無法得知。";
         no_events: "No events since the agent on its node started.", "自該節點的代理程式啟動以來沒有事件。";
         tags: "Tags", "標籤";
         tags_help: "Lowercase letters, digits and _ - + . with spaces between tags.", "小寫字母、數字與 _ - + .，標籤之間以空格分隔。";

@@ -177,6 +177,9 @@ fn forms_of_jobs_and_permissions_keep_a_concurrent_change_or_show_the_clash() {
         assert!(root.get(&fleet[0], url).contains(r#"name="was-comment" value="mine""#), "{url}");
     }
 
+    let form = open("/pools/dev", "pool-quota").set("cores", "4");
+    open("/pools/dev", "pool-quota").set("cores", "8").save(&fleet, &root, SAVED);
+    form.save(&fleet, &root, CLASH);
     for url in [&format!("/guests/pve-1/libvirt/{id}/replication"), "/backup-schedule"] {
         assert!(root.get(&fleet[0], url).contains(r#"name="was-"#), "{url}");
         assert_eq!(root.post(&fleet[0], url, "was-every=5h&every=2h").0, CLASH, "{url}");
@@ -233,6 +236,7 @@ fn pages_follow_a_full_storage_lost_backups_and_a_dead_node() {
     fleet[1].stop();
     let get = |url: &str| root.get(&fleet[0], url);
     let page = until("the node is down", LATER, || get(&guest), |page| page.contains("node-down"));
+    assert!(!page.contains("No events since"), "{page}");
     let header = between(&page, r#"id="guest-head""#, "</header>");
     assert!(header.contains("pve-2 is offline") && header.contains("recover-vm"), "{header}");
     assert_eq!(header.matches("<button").count(), header.matches(" disabled ").count(), "{header}");
