@@ -37,7 +37,7 @@ fn vm_with_several_cores_moves_in_both_directions() {
 
     // QEMU 10.0 no longer emulates this instruction.
     let mut serial = start_counter(host, "pve-1/d", "san", "--cores 2 --cpu-flags +pcommit");
-    refuses(host, "peerage guest migrate pve-1/d pve-2", "lacks the CPU features pcommit");
+    refuses(host, "peerage guest migrate pve-1/d pve-2", "cannot provide cpu_flags=+pcommit");
     wait_until_settled(&site);
     assert_eq!(copies(&site, "d"), ["pve-1 running"]);
     wait_for_counter(&mut serial, 1);
