@@ -67,7 +67,7 @@ fn connect_stand_in(host: &Host) {
 #[track_caller]
 fn wait_for_addresses(host: &Host, expected: &[&str]) {
     let addresses = || {
-        let (_, output) = try_run(host, "sleep 0.5; peerage guest show web --json");
+        let (_, output) = try_run(host, "sleep 0.5; peerage guest show web --json 2>/dev/null");
         serde_json::from_str::<Value>(&output).unwrap_or_default()["addresses"].clone()
     };
     until("the addresses are shown", LATER, addresses, |shown| *shown == json!(expected));
@@ -201,7 +201,8 @@ fn linux_guest_can_be_entered_with_the_line_that_wait_ready_prints() {
         host,
         "ssh-keygen -qN '' -t ed25519 -f /root/key
         systemd-run sh -c 'peerage guest create pve-1/web --image nas1/cloud.raw --linked --disk 1 \
-            --memory 512 --user ada --ssh-key /root/key.pub --wait-ready --json >/root/out 2>&1
+            --memory 512 --user ada --ssh-key /root/key.pub --wait-ready --json >/root/out \
+            2>/root/err || cat /root/err >>/root/out
             touch /root/done'",
     );
     let result = || try_run(host, "sleep 1; test -e /root/done; cat /root/out");

@@ -18,7 +18,7 @@ const CREATE: &str = "peerage storage add own type=dir path=/mnt/own content=ima
 
 /// Returns a guest's UUID, tags, MAC address and `onboot`, and whether ada may open its console.
 pub(super) fn identity(host: &Host, guest: &str) -> [Value; 5] {
-    let shown = run(host, &format!("peerage guest show {guest} --json"));
+    let shown = run(host, &format!("peerage guest show {guest} --json 2>/dev/null"));
     let shown: Value = serde_json::from_str(&shown).unwrap();
     let path = shown["path"].as_str().unwrap();
     let verdict = run(host, &format!("peerage user can ada guest.console {path} --json"));
