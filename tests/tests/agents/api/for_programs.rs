@@ -164,7 +164,7 @@ print(len([ErrorCode(code.value) for code in ErrorCode]))
             assert!(output.status.success(), "{text}");
             text
         };
-        fs::write(folder.path().join("config.yml"), "post_hooks: []\n").unwrap();
+        fs::write(folder.path().join("config.yml"), "post_hooks: []\nhttp_timeout: 120\n").unwrap();
         run(Command::new("openapi-python-client")
             .args(["generate", "--meta", "none", "--config", "config.yml"])
             .args(["--output-path", "client", "--url", &format!("{url}/api/v1/openapi.json")]));
