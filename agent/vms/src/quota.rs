@@ -30,12 +30,14 @@ const YIELD_INTERVAL: Duration = Duration::from_millis(50);
 /// The pause after a guest could not be measured, or the replica could not be written.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
+type SizeAndPid = (Option<GuestSize>, Option<u32>);
+
 #[derive(Default)]
 pub(super) struct QuotaState {
     /// The IDs of this node's claims that are in force.
     claims: Mutex<BTreeSet<u64>>,
-    /// The listed size and the process that each guest had when it was last measured.
-    measured: Mutex<BTreeMap<VmId, (Option<GuestSize>, Option<u32>)>>,
+    /// How each guest was listed when it was last measured.
+    measured: Mutex<BTreeMap<VmId, SizeAndPid>>,
     has_released: Notify,
 }
 

@@ -58,7 +58,7 @@ impl Serve<GetBalancePlan> for Agent {
 
             let node = self.node_name(&target);
             if let Some(why) = checks.failure() {
-                refused.insert((number, Some(target).filter(|_| !checks.fails_for_any_target())));
+                refused.insert((number, (!checks.fails_for_any_target()).then_some(target)));
                 plan.warnings.push(format!("{} cannot move to {node}: {why}", guest.name));
                 continue;
             }
