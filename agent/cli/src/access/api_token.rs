@@ -47,7 +47,8 @@ pub struct CreateArgs {
     /// The user whose permissions the token gets
     #[arg(long, add = user_completer())]
     user: Option<String>,
-    /// The token's scope: read (without secrets), secrets, all, or ROLE@PATH; may be repeated
+    /// The token's scope: read (without secrets), secrets, all, or ROLE@PATH; may be repeated.
+    /// `all` leaves out newer privileges such as guest.create: for those, use `VmAdministrator@/`
     /// [default: read]
     #[arg(long, value_name = "SCOPE")]
     scope: Vec<String>,

@@ -171,8 +171,8 @@ pub struct BalanceArgs {
     #[arg(long)]
     apply: bool,
     /// How many percentage points a node may be from the cluster's average [default: 10]
-    #[arg(long, value_name = "POINTS")]
-    tolerance: Option<NonZeroU32>,
+    #[arg(long, value_name = "POINTS", value_parser = clap::value_parser!(u32).range(1..=100))]
+    tolerance: Option<u32>,
     /// Also move running containers, which restarts them
     #[arg(long)]
     containers: bool,
@@ -187,7 +187,8 @@ pub(super) async fn balance_guests(
 ) -> CliResult {
     // The plan is the same on every node, and each migration names its node.
     let client = &client.clone().through(None);
-    let request = GetBalancePlan { tolerance: args.tolerance, containers: args.containers };
+    let tolerance = args.tolerance.and_then(NonZeroU32::new);
+    let request = GetBalancePlan { tolerance, containers: args.containers };
     let plan = console.with_progress("checking", client.call(&request)).await?;
     if console.wants_json() {
         console.print_json(&plan)?

@@ -17,12 +17,17 @@ pub(super) async fn print_health(client: &Client, console: &mut Console) -> CliR
             "the health of the VMs on these nodes is unknown: {}; see `peerage doctor`",
             health.unknown.join(", ")
         ));
+        console.print_info("if a node is dead, `peerage guest recover` brings its VMs to another");
     }
     if console.wants_json() {
         return console.print_json(&health);
     }
     if health.problems.is_empty() {
-        console.print_info("no guest has a known problem");
+        console.print_info(if health.unknown.is_empty() {
+            "no guest has a known problem"
+        } else {
+            "the nodes that answered report no problem with their guests"
+        });
         return Ok(());
     }
 

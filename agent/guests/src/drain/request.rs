@@ -42,7 +42,7 @@ impl Drain {
 
     /// Names who has asked for the power actions and the migrations, for their events.
     pub(crate) fn requester(&self) -> String {
-        format!("{}, for the maintenance,", self.by)
+        format!("{} (for the maintenance)", self.by)
     }
 }
 

@@ -149,7 +149,8 @@ fn check_member_state(member: &Member, now_ms: u64) -> Option<Finding> {
     if member.is_overdue(now_ms) {
         let message = format!("{name} is down, and has not come back from maintenance");
         let remedy = format!(
-            "look at the console of {name}; if it is gone for good, run `peerage node remove {name}`"
+            "look at the console of {name}; if it is gone for good, run `peerage guest recover` \
+             for its VMs, and then `peerage node remove {name}`"
         );
         Some(Finding::failed("members", message, remedy))
     } else if let Some(by) = member.shut_down_by() {
@@ -165,7 +166,8 @@ fn check_member_state(member: &Member, now_ms: u64) -> Option<Finding> {
         Some(Finding::warning("members", format!("{name} is in maintenance mode"), remedy))
     } else if !is_online {
         let remedy = format!(
-            "run `peerage doctor` on {name}; if it is gone for good, run `peerage node remove {name}`"
+            "run `peerage doctor` on {name}; if it is gone for good, run `peerage guest recover` \
+             for its VMs, and then `peerage node remove {name}`"
         );
         Some(Finding::failed("members", format!("{name} is {}", member.state), remedy))
     } else if member.path.starts_with("via") {

@@ -178,7 +178,7 @@ fn file_is_copied_whole_or_not_at_all() {
     symlink("victim", &link).unwrap();
     cluster.assert_fails(&["copy", source_text, &format!("web:{link}")], &["cannot be followed"]);
     cluster.assert_fails(&["copy", &format!("web:{inside}/b.bin"), &link], &["cannot be followed"]);
-    cluster.assert_fails(&["copy", source_text, copy_text], &["GUEST:PATH"]);
+    cluster.assert_fails(&["copy", source_text, copy_text], &["GUEST:PATH", "must be absolute"]);
     assert!(fs::read(&copy).unwrap() == contents);
     assert_eq!(hidden_files(local_dir.path()), 0);
     cluster.wait_until_clean();

@@ -30,6 +30,9 @@ fn drain_stops_newest_guest_first_and_resume_restarts_them() {
         steps.collect::<Value>(),
         json!([["web", "planned"], ["db", "planned"], ["task", "left"]])
     );
+    run_cli_line(&fleet[0], "node drain pve-2 --dry-run")
+        .assert_exit(0)
+        .assert_stderr_contains(&["nothing was changed"]);
     assert_eq!((maintenance_phase(&fleet[1]), dockerd.requested_actions().len()), (Value::Null, 0));
 
     run_cli_line(&fleet[0], "node drain pve-2 --reason disks")

@@ -51,7 +51,8 @@ pub(crate) async fn copy_file(args: CopyArgs, client: &Client, console: &mut Con
             (args.target.clone(), console.with_progress("copying", copying).await?)
         }
         _ => {
-            let message = "exactly one of the two must be GUEST:PATH, such as web:/etc/hosts";
+            let message = "exactly one of the two must be GUEST:PATH, and the guest's path \
+                           must be absolute, as in web:/etc/hosts";
             return Err(usage_error(message).into());
         }
     };

@@ -36,7 +36,7 @@ pub(super) async fn drain_node(
     let bar = async || fetch_bar(&request.node, "node.drain", client).await;
     let report = console.with_progress_detail("draining", bar, client.call(request)).await?;
     warnings.print(&report.vm_warnings, console);
-    print_report(&report, request.dry_run || request.detach, console)
+    print_report(&report, request.dry_run, request.detach, console)
 }
 
 fn describe_drain(request: &DrainNode, plan: &DrainReport) -> String {
@@ -56,18 +56,28 @@ pub(super) async fn resume_node(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    if !request.migrate && !request.dry_run && !request.mark_only && console.can_prompt() {
-        let plan = client.call(&ResumeNode { dry_run: true, ..request.clone() }).await?;
+    let may_leave_vms = !request.migrate && !request.dry_run && !request.mark_only;
+    let dry_run = ResumeNode { dry_run: true, ..request.clone() };
+    if may_leave_vms && console.can_prompt() {
+        let plan = client.call(&dry_run).await?;
         if !plan.migrated.is_empty() {
             let question =
                 format!("bring {} back?", format_count(plan.migrated.len() as u64, "VM"));
             request.migrate = console.confirm(&steps_table(&plan), &question)?;
         }
+    } else if may_leave_vms
+        && let Ok(plan) = client.call(&dry_run).await
+        && !plan.migrated.is_empty()
+    {
+        console.print_info(format_args!(
+            "without --migrate, this leaves {} on other nodes; `peerage guest migrate` moves a VM back",
+            format_count(plan.migrated.len() as u64, "VM")
+        ));
     }
 
     let bar = async || fetch_bar(&request.node, "node.resume", client).await;
     let report = console.with_progress_detail("resuming", bar, client.call(&request)).await?;
-    print_report(&report, request.dry_run || request.detach, console)
+    print_report(&report, request.dry_run, request.detach, console)
 }
 
 /// Returns the progress bar of a node's latest task with this action.
@@ -90,7 +100,12 @@ fn steps_table(report: &DrainReport) -> Table {
 
 /// Prints the steps of a drain or a resume. Fails if it is incomplete, unless it is only a plan,
 /// as after a dry run or with `--detach`.
-fn print_report(report: &DrainReport, is_plan: bool, console: &mut Console) -> CliResult {
+fn print_report(
+    report: &DrainReport,
+    dry_run: bool,
+    detach: bool,
+    console: &mut Console,
+) -> CliResult {
     if console.wants_json() {
         console.print_json(report)?
     } else {
@@ -100,14 +115,19 @@ fn print_report(report: &DrainReport, is_plan: bool, console: &mut Console) -> C
     for engine in &report.unseen {
         console.warn(format_args!("guests may still run:  {engine}"));
     }
+    if dry_run {
+        console.print_info("this was a dry run: nothing was changed");
+        return Ok(());
+    }
+
     console.print_info(match &report.maintenance {
         Some(maintenance) => format!("{node} is in maintenance ({})", maintenance.phase.as_str()),
         None => format!("{node} is out of maintenance"),
     });
-    if is_plan && let Some(task) = &report.task {
+    if detach && let Some(task) = &report.task {
         print_follow_hint(task, console);
     }
-    if is_plan || report.is_complete() {
+    if detach || report.is_complete() {
         return Ok(());
     }
 

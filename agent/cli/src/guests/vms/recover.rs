@@ -145,8 +145,13 @@ async fn find_replica_node(text: &str, client: &Client) -> Result<(String, Strin
     {
         return Ok((guest.node.clone(), replica.node_id.clone()));
     }
-    let message = format!("no replica of {text} was found, so name the node that gets the VM");
-    Err(usage_error(message).hint("`peerage guest recover` lists the VMs that can be recovered"))
+    let message =
+        format!("name the node that gets {text}: a VM on shared storage has no default node");
+    let hint = format!(
+        "run `peerage guest recover {text} NODE --owner-is-off`; `peerage guest recover` lists \
+         the VMs that can be recovered, from shared storage or from a replica"
+    );
+    Err(usage_error(message).hint(hint))
 }
 
 /// Returns the newest complete replica on a node that the caller may see.

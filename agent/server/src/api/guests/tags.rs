@@ -72,12 +72,14 @@ impl Agent {
         let pool_path =
             pool.and_then(|id| visibility.policy.access.pools().get(&id)).map(Pool::path);
         if let Some(path) = &pool_path {
-            visibility.check_not_denied(modify.on(Resource::Path(path)))?;
+            visibility
+                .check_not_denied(modify.on(Resource::Path(path)))
+                .map_err(tagging_denied_error)?;
         }
         if pool_path.is_some_and(|path| visibility.is_allowed(modify.on(Resource::Path(&path)))) {
-            visibility.check_not_denied(modify.on(guest))?;
+            visibility.check_not_denied(modify.on(guest)).map_err(tagging_denied_error)?;
         } else {
-            visibility.authorize(modify.on(guest))?;
+            visibility.authorize(modify.on(guest)).map_err(tagging_denied_error)?;
         }
         if visibility.is_allowed(Privilege::DataCenterModify.on(Resource::Root)) {
             return Ok(());
@@ -150,4 +152,11 @@ fn reserved_tag_error(tag: &str) -> ApiError {
         "a firewall or affinity rule names it, or `registered-tags` or `user-tag-access` in `options` reserves it"
     };
     ApiError::new(ErrorCode::Forbidden, message).hint(hint)
+}
+
+/// Rewords the denial of a new guest's tags, which would otherwise not mention them.
+fn tagging_denied_error(mut error: ApiError) -> ApiError {
+    error.message =
+        String::from("you may not tag the new guest: that needs node.modify on it or on its pool");
+    error.hint("leave out --tag to create it without tags")
 }

@@ -348,7 +348,12 @@ fn tags_of_a_new_guest_need_the_privileges_of_tagging() {
     let ada = TokenClient::new(&fleet, "ci", "VmAdministrator@/ --scope all");
     let create = |tag: &str, pool: &str| json!({"name": "web", "node": "pve-1", "tags": [tag], "pool": pool});
 
-    ada.expect("POST vms", create("prod", "dev"), 403, "node.modify");
+    ada.expect(
+        "POST vms",
+        create("prod", "dev"),
+        403,
+        "may not tag the new guest: that needs node.modify",
+    );
     grant(&fleet, "tagger", "/pools/dev");
     ada.expect("POST vms", create("prod", "dev"), 200, "web");
     ada.expect("POST vms", create("prod", ""), 403, "node.modify");

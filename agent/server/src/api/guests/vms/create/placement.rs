@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use super::named_storages;
 use super::rejections::Rejections;
 use crate::api::failure::{failed_error, refused_error};
-use crate::api::guests::vms::new_vm_pool::NewVm;
+use crate::api::guests::vms::new_vm_pool::{NewVm, any_guest};
 use crate::api::guests::vms::planner::storage_path;
 use crate::api::members::list_members;
 use crate::api::{Agent, Serve};
@@ -111,6 +111,7 @@ impl Agent {
         let starts = options.start || options.onboot;
         let mut candidates = Vec::new();
         let mut permission_error = None;
+        let mut tag_error = None;
         let mut map = self.vms.map_guests().await;
         let mut numbers = BTreeMap::new();
         for member in list_members(&self.node) {
@@ -128,9 +129,19 @@ impl Agent {
                     continue;
                 }
             };
+            let resource = any_guest(&member.id, options.kind());
+            if let Err(error) = self.authorize_new_tags(caller, resource, pool, tags).await {
+                tag_error = Some(error);
+                continue;
+            }
 
             // The VM's default pool, and with it its rules, can depend on the node.
-            let traits = GuestTraits { key: String::new(), name: name.to_string(), tags: tags.clone(), pool };
+            let traits = GuestTraits {
+                key: String::new(),
+                name: name.to_string(),
+                tags: tags.clone(),
+                pool,
+            };
             let guest = *numbers.entry(pool).or_insert_with(|| map.locate(&traits));
             if let Some(rule) = map.placement.forbidding_rule(guest, node_id) {
                 let error = forbidden_node_error(&rule, &member.name);
@@ -152,7 +163,7 @@ impl Agent {
         candidates.sort_by_key(|(rank, member)| (*rank, Reverse(free_memory_bytes(member))));
 
         // A missing privilege is the error only if it rules out every node.
-        match permission_error {
+        match tag_error.or(permission_error) {
             Some(error) if candidates.is_empty() && rejections.not_asked.is_empty() => Err(error),
             _ => Ok(candidates),
         }
