@@ -126,15 +126,16 @@ impl View {
     }
 
     /// Replaces the IDs of the guests and nodes that the user may see with their names: as a word, in
-    /// `NODE/ID`, and in the path of a permission, which takes the name too. An ID stays in the path of
+    /// `NODE/ID` or `ENGINE:ID`, and in the path of a permission, which takes the name too. An ID stays in the path of
     /// a file, and where the text is about the UUID itself.
     pub(super) fn with_names(&self, text: &str) -> String {
         let mut result = String::new();
         for piece in text.split_inclusive(|c: char| !c.is_ascii_graphic()) {
             let word =
                 piece.trim_matches(|c: char| !c.is_ascii_graphic() || "(),.:;\"".contains(c));
-            let (parent, id) = word.rsplit_once('/').unwrap_or(("", word));
+            let (parent, id) = word.rsplit_once(['/', ':']).unwrap_or(("", word));
             let is_object = parent.starts_with("/nodes")
+                || word[parent.len()..].starts_with(':')
                 || !(parent.contains('/') || piece.starts_with(['/', '.']));
             match self.find_name(id).filter(|_| is_object && !result.ends_with("UUID ")) {
                 Some(name) => result += &piece.replace(id, name),

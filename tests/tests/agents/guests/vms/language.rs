@@ -121,7 +121,9 @@ fn advice_names_the_inputs_and_links_to_the_forms() {
 
     let protection = format!("{db}/hardware/protection");
     let about_files: &str = format!("nas1/{db}/disk0 /mnt/{db} .peerage/{db}.use").leak();
+    let about_power: &str = format!("sent pve-1/libvirt:{db}: root requested it").leak();
     for (message, shown, link) in [
+        (about_power, "pve-1/libvirt:db: root", ""),
         ("the VM's UUID is in use: add --new-uuid", "use “New UUID”.", ""),
         ("web has no failover: add --failover true", "use “Failover” (On).", ""),
         ("qemu-img has never heard of --name", "heard of --name", ""),
