@@ -181,8 +181,10 @@ fn tasks_of_a_removed_node_stay_listed() {
         let mut copies =
             files.filter(|file| file.file_name().to_string_lossy().starts_with("copy-"));
         copies.any(|file| {
-            String::from_utf8_lossy(&fs::read(file.path()).unwrap_or_default())
-                .contains("app/audited")
+            let bytes = fs::read(file.path()).unwrap_or_default();
+            let copy = String::from_utf8_lossy(&bytes);
+            // A slow write is first copied while it runs.
+            copy.contains("app/audited") && !copy.contains(r#""status":"running""#)
         })
     };
     until("the task is copied", LATER, copied, |is_copied| *is_copied);

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::first_day::sign_in_with_role;
 use super::mock::BACKUP_NAME;
 use super::{create_vm, fleet_with_hosts, run, wait_for_end};
+use crate::guests::wait_for_guest;
 
 /// Waits until each of the agents counts this many cores in the pool `dev`.
 #[track_caller]
@@ -48,6 +49,7 @@ fn each_way_to_grow_a_full_pool_is_refused_and_shrinking_is_not() {
     let (mut fleet, hosts) = fleet_with_hosts(2);
     let web = create_vm(&fleet[0], "pve-2", "web", &json!({}));
     let other = create_vm(&fleet[0], "pve-2", "other", &json!({}));
+    wait_for_guest(&fleet[0], "other", Value::is_object);
     let plan_next = |next: Value| hosts[1].state().vms.get_mut(&web).unwrap()["next"] = next;
     for line in [
         "storage add vault type=dir path=/mnt/vault content=backup",
@@ -126,6 +128,7 @@ fn one_of_concurrent_requests_gets_the_last_core_and_only_administrators_raise_t
     let accepted = Vec::from_iter(responses.iter().flatten());
     assert_eq!(accepted.len(), 1, "{responses:?}");
     wait_for_end(&fleet[0], accepted[0], "ok");
+    wait_for_guest(&fleet[0], "vm*", Value::is_object);
     wait_for_cores([&fleet[0], &fleet[1]], 1);
 
     let ada = sign_in_with_role(&fleet, "ada", "Administrator", "/pools/dev");

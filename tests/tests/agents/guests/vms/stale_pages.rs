@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::first_day::between;
 use super::{create_vm, fleet_with_hosts, run};
+use crate::guests::wait_for_guest;
 
 const SAVED: u16 = 303;
 const CLASH: u16 = 412;
@@ -193,6 +194,7 @@ fn forms_of_jobs_and_permissions_keep_a_concurrent_change_or_show_the_clash() {
 fn pages_follow_a_full_storage_lost_backups_and_a_dead_node() {
     let (mut fleet, hosts) = fleet_with_hosts(2);
     let id = create_vm(&fleet[0], "pve-2", "db", &json!({"start": true, "nets": []}));
+    wait_for_guest(&fleet[0], "db", |guest| guest["state"] == "running");
     create_vm(&fleet[0], "pve-1", "template", &json!({}));
     run(&fleet, "storage add vault type=dir path=/mnt/vault content=backup");
     run(&fleet, "guest backup-job add night --storage vault --target name:db --schedule 2-29");
@@ -264,6 +266,7 @@ mod browser {
     fn open_pages_keep_edits_and_say_what_will_happen() {
         let (mut fleet, _hosts) = fleet_with_hosts(2);
         let id = create_vm(&fleet[0], "pve-2", "db", &json!({"start": true, "nets": []}));
+        wait_for_guest(&fleet[0], "db", |guest| guest["state"] == "running");
         run(&fleet, "user add ada");
         let browser = Browser::start_signed_in(&fleet[0]);
 

@@ -107,5 +107,7 @@ pub(super) fn boot(host: &mut Host) {
 #[track_caller]
 pub(super) fn assert_no_failover(site: &Site, watchdogs: &[Watchdog]) {
     assert!(!watchdogs.iter().any(Watchdog::has_fired));
-    assert_eq!(run(&site[0], "peerage task list --action guest.failover --json"), "[]");
+    // A node that takes more than a second to answer causes a warning.
+    let tasks = run(&site[0], "peerage task list --action guest.failover --json 2>/dev/null");
+    assert_eq!(tasks, "[]");
 }

@@ -169,7 +169,7 @@ fn drain_does_not_stop_a_vm_that_its_plan_would_migrate() {
     wait_for(second, "virsh list", "paused");
     run(first, "peerage node drain pve-2 --mark-only");
     wait_for(first, "peerage task list --action node.drain --status running --json", "[]");
-    assert_eq!(run(first, "peerage task list --action guest.stop --json"), "[]");
+    assert_eq!(run(first, "peerage task list --action guest.stop --json 2>/dev/null"), "[]");
 }
 
 #[test]
