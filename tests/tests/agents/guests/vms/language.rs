@@ -96,7 +96,10 @@ fn no_page_shows_an_id_or_a_command_line() {
         if !page.contains("<main") {
             continue;
         }
-        found.extend(find_jargon(&page).into_iter().map(|word| format!("{url}: {word}")));
+        // The doctor's findings depend on the host, and some need root there.
+        if !url.starts_with("/doctor") {
+            found.extend(find_jargon(&page).into_iter().map(|word| format!("{url}: {word}")));
+        }
         for link in page.split(r#" href="/"#).skip(1) {
             let link = format!("/{}", link.split(['"', '#']).next().unwrap().replace("&amp;", "&"));
             let key = if link.contains("?tab=") { &link } else { link.split('?').next().unwrap() };

@@ -1,7 +1,5 @@
 //! The quotas of pools. Each VM of the mock has one core, and one byte of memory and of disk.
 
-use std::thread;
-
 use peerage_tests::clients::https::WebSession;
 use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet};
@@ -113,21 +111,10 @@ fn each_way_to_grow_a_full_pool_is_refused_and_shrinking_is_not() {
 }
 
 #[test]
-fn one_of_concurrent_requests_gets_the_last_core_and_only_administrators_raise_the_quota() {
+fn only_administrators_of_all_pools_raise_the_quota() {
     let (fleet, _hosts) = fleet_with_hosts(2);
     run(&fleet, "pool add dev --max-cores 1");
-    let responses = thread::scope(|scope| {
-        let requests = [0, 1, 2, 3].map(|number| {
-            let client = fleet[number % 2].client();
-            let node = format!("pve-{}", number % 2 + 1);
-            let body = json!({"name": format!("vm{number}"), "pool": "dev", "node": node});
-            scope.spawn(move || client.post("vms", &body).map_err(|why| format!("{why:?}")))
-        });
-        requests.map(|request| request.join().unwrap())
-    });
-    let accepted = Vec::from_iter(responses.iter().flatten());
-    assert_eq!(accepted.len(), 1, "{responses:?}");
-    wait_for_end(&fleet[0], accepted[0], "ok");
+    finish(&fleet, "POST vms", &json!({"name": "vm1", "pool": "dev", "node": "pve-2"}));
     wait_for_guest(&fleet[0], "vm*", Value::is_object);
     wait_for_cores([&fleet[0], &fleet[1]], 1);
 
@@ -162,4 +149,31 @@ fn one_of_concurrent_requests_gets_the_last_core_and_only_administrators_raise_t
     assert_eq!(quota(), json!({"cores": 1, "memory": 2_u64 << 30, "disk": null}));
     assert_eq!(save("cores=&was-cores=1").0, 303);
     assert_eq!(quota()["cores"], Value::Null);
+}
+
+#[cfg(feature = "system")]
+mod long {
+    use std::thread;
+
+    use super::*;
+
+    /// A claim waits only a few seconds for the other nodes, so this needs an idle host.
+    #[test]
+    fn one_of_concurrent_requests_gets_the_last_core() {
+        let (fleet, _hosts) = fleet_with_hosts(2);
+        run(&fleet, "pool add dev --max-cores 1");
+        let responses = thread::scope(|scope| {
+            let requests = [0, 1, 2, 3].map(|number| {
+                let client = fleet[number % 2].client();
+                let node = format!("pve-{}", number % 2 + 1);
+                let body = json!({"name": format!("vm{number}"), "pool": "dev", "node": node});
+                scope.spawn(move || client.post("vms", &body).map_err(|why| format!("{why:?}")))
+            });
+            requests.map(|request| request.join().unwrap())
+        });
+        let accepted = Vec::from_iter(responses.iter().flatten());
+        assert_eq!(accepted.len(), 1, "{responses:?}");
+        wait_for_end(&fleet[0], accepted[0], "ok");
+        wait_for_cores([&fleet[0], &fleet[1]], 1);
+    }
 }
