@@ -156,7 +156,7 @@ async fn reconnect_reports_reached_and_missed_members() {
     assert_eq!(output.exit, Exit::Done, "{output:?}");
     let (met, missed) = output.err.split_once('\n').unwrap();
     assert_eq!(met, "reconnected to pve-2 of lab");
-    assert!(missed.starts_with("not reached: pve-3"), "{output:?}");
+    assert!(missed.starts_with("peerage: not reached: pve-3"), "{output:?}");
     let by_stdin = agent
         .run_cli_with_input("reconnect - --json", &format!("{token}\n"), Terminal::default())
         .await;
