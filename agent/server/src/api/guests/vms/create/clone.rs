@@ -54,7 +54,8 @@ impl Serve<CloneVm> for Agent {
         paths.extend(options.storage.as_deref().map(storage_path));
         let mut planner = Planner::for_vm(self, caller, &source, paths).await?;
         planner.join_pool(pool);
-        let traits = GuestTraits { name: name.to_string(), tags: tags.clone(), ..GuestTraits::default() };
+        let traits =
+            GuestTraits { name: name.to_string(), tags: tags.clone(), ..GuestTraits::default() };
         planner.check_affinity(traits, target.unwrap_or(self.node.id())).await?;
         planner.tags = tags;
 

@@ -70,7 +70,8 @@ impl Agent {
         let mut planner = Planner::new(self, caller, &used_paths(&options)).await?;
         planner.set_kind(kind);
         planner.join_pool(pool);
-        let traits = GuestTraits { name: name.to_string(), tags: tags.clone(), ..GuestTraits::default() };
+        let traits =
+            GuestTraits { name: name.to_string(), tags: tags.clone(), ..GuestTraits::default() };
         planner.check_affinity(traits, self.node.id()).await?;
         planner.tags = tags;
         resolve_devices(&mut planner, &mut options).await?;
