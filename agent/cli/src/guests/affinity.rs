@@ -160,7 +160,7 @@ fn print_rules(rules: &[AffinityStatus], console: &mut Console) -> CliResult {
     console.print_table(&table)?;
     if rules.iter().any(|status| status.state == AffinityState::Broken) {
         console
-            .print_info("`peerage guest balance` proposes the migrations that mend a broken rule");
+            .print_info("`peerage guest balance` proposes the migrations that fix a broken rule");
     }
     Ok(())
 }

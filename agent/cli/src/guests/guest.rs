@@ -100,7 +100,7 @@ pub enum GuestCommand {
         override_usage = "peerage guest migrate [OPTIONS] <GUESTS>... [TARGET]"
     )]
     Migrate(MigrateArgs),
-    /// Propose the migrations that even out memory and CPU, and that mend broken affinity rules
+    /// Propose the migrations that even out memory and CPU, and that fix broken affinity rules
     ///
     /// See `peerage guide affinity`.
     Balance(BalanceArgs),

@@ -135,7 +135,7 @@ write_rule! { "Adds an affinity rule.", AddAffinityRule, Post "affinity-rules", 
 write_rule! { "Changes an affinity rule.", SetAffinityRule, Patch "affinity-rules/{rule}", "affinity.set", options }
 write_rule! { "Removes an affinity rule.", RemoveAffinityRule, Delete "affinity-rules/{rule}", "affinity.remove" }
 
-/// Proposes the migrations that mend broken affinity rules, and that even out memory and CPU. Each has
+/// Proposes the migrations that fix broken affinity rules, and that even out memory and CPU. Each has
 /// passed a dry run. It changes nothing: migrate the guests in the order of the plan.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]

@@ -1,4 +1,4 @@
-//! Proposes the migrations that mend broken rules, and that even out memory and CPU.
+//! Proposes the migrations that fix broken rules, and that even out memory and CPU.
 //!
 //! Finding the shortest plan is NP-hard, so this is a greedy search: each step is the migration that
 //! gains most. A guest moves at most once. Nodes within a tolerance of the cluster's average count as

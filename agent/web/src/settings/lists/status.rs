@@ -20,7 +20,7 @@ const POLLED_NODES_MAX: usize = 32;
 pub(super) struct NodeStatus {
     pub(super) node: String,
     state: DocumentState,
-    /// The state of a storage, which tells more.
+    /// The state of a storage, which also says whether it can be written.
     storage_state: Option<StorageState>,
     reason: Option<String>,
     /// The used and the total bytes of a storage.

@@ -50,7 +50,7 @@ fn migrations_drains_and_balancing_obey_a_rule_and_a_broken_one_is_reported() {
     let plan = drain();
     assert!(plan.contains("migrated to pve-2") && plan.contains("migrated to pve-3"), "{plan}");
     let balance = || fleet[0].client().get("balance?tolerance=100").unwrap();
-    let plan = until("a migration mends the rule", LATER, balance, |plan| {
+    let plan = until("a migration fixes the rule", LATER, balance, |plan| {
         plan["migrations"].as_array().unwrap().len() == 1
     });
     assert_eq!(plan["migrations"][0]["guest"]["breaks"], "db", "{plan}");
